@@ -1,4 +1,4 @@
-//! Bans, which keep clients, users and addresses from connecting.
+//! Bans, which keep clients, users, addresses and keys from connecting.
 
 // The address types of `core` are plain numbers, and involve no socket.
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -7,8 +7,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Error;
 use crate::name::check_name;
+use crate::{Error, KeyHash};
 
 /// A ban with a longer reason is refused.
 pub(crate) const REASON_BYTES_MAX: usize = 256;
@@ -22,7 +22,7 @@ pub struct Ban {
     pub until_ms: Option<u64>,
 }
 
-/// The target of a ban. Its text form is `client:ID`, `user:NAME`, `address:IP` or `network:IP/BITS`.
+/// The target of a ban. Its text form is `client:ID`, `user:NAME`, `address:IP`, `network:IP/BITS` or `key:SHA256`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub enum BanTarget {
@@ -34,6 +34,9 @@ pub enum BanTarget {
     Address(IpAddr),
     /// Any client from this network.
     Network(Network),
+    /// Any client whose certificate has this public key, however the client authenticates. Since
+    /// data format 8.
+    Key(KeyHash),
 }
 
 /// An IP network: all addresses with a common prefix.
@@ -86,7 +89,7 @@ impl BanTarget {
     pub(crate) fn check(&self) -> Result<(), Error> {
         match self {
             Self::Client(name) | Self::User(name) => Ok(check_name(name)?),
-            Self::Address(_) | Self::Network(_) => Ok(()),
+            Self::Address(_) | Self::Network(_) | Self::Key(_) => Ok(()),
         }
     }
 }
@@ -104,6 +107,7 @@ impl fmt::Display for BanTarget {
             Self::User(name) => write!(f, "user:{name}"),
             Self::Address(address) => write!(f, "address:{address}"),
             Self::Network(network) => write!(f, "network:{network}"),
+            Self::Key(key) => write!(f, "key:{key}"),
         }
     }
 }
@@ -134,6 +138,7 @@ impl FromStr for BanTarget {
                 };
                 Self::Network(Network::of(begin, bits).ok_or_else(wrong)?)
             }
+            "key" => Self::Key(what.parse()?),
             _ => return Err(wrong()),
         };
         target.check()?;

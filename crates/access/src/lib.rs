@@ -9,6 +9,7 @@ mod ban;
 mod change;
 mod foreign;
 mod hash_memory;
+mod key_hash;
 mod limits;
 mod modes;
 mod name;
@@ -28,6 +29,7 @@ pub use api_key::{API_KEYS_MAX, ApiKey, Scope};
 pub use ban::{Ban, BanTarget, Network};
 pub use change::{Change, Changed, UserIs};
 pub use hash_memory::HashMemory;
+pub use key_hash::KeyHash;
 pub use limits::Limits;
 pub use modes::Modes;
 pub use name::{NAME_BYTES_MAX, NameError, check_name};
@@ -66,14 +68,24 @@ pub enum Error {
     #[error("without any ACL rule, every client could use all topics: keep at least one rule")]
     NoRules,
     /// The text is not a valid ban target.
-    #[error("{0:?} is not one of client:ID, user:NAME, address:IP or network:IP/BITS")]
+    #[error("{0:?} is not one of client:ID, user:NAME, address:IP, network:IP/BITS or key:SHA256")]
     BanTarget(String),
+    /// The text is not the hash of a public key.
+    #[error(
+        "{0:?} is not the SHA-256 of a public key, which has 64 hexadecimal digits and is not the certificate's fingerprint: use `magpie ctl ban add --certificate FILE`"
+    )]
+    KeyHash(String),
     /// The reason of a ban is too long.
     #[error("the reason has more than {} bytes", ban::REASON_BYTES_MAX)]
     Reason,
     /// A user with this name already exists.
     #[error("a user with this name already exists")]
     UserExists,
+    /// A user without a password is to be a superuser, or to have SCRAM keys.
+    #[error(
+        "a user without a password can have only limits: it cannot be a superuser or use SCRAM"
+    )]
+    NeedsPassword,
     /// The name or the topics of an API key are invalid.
     #[error("{0}")]
     ApiKey(String),

@@ -13,8 +13,8 @@ use magpie_codec::QoS;
 
 use crate::own_rules::Operation;
 use crate::{
-    Action, Ban, BanTarget, Effect, Modes, Network, OwnRule, OwnRules, Period, Rule, RuleId,
-    Snapshot, Subject, Tables, User,
+    Action, Ban, BanTarget, Effect, KeyHash, Modes, Network, OwnRule, OwnRules, Period, Rule,
+    RuleId, Snapshot, Subject, Tables, User,
 };
 use rule_set::RuleSet;
 
@@ -126,6 +126,12 @@ impl Policy {
         })
     }
 
+    /// Finds a ban of this public key that is in effect at `now_ms`.
+    #[must_use]
+    pub fn key_ban(&self, key: KeyHash, now_ms: u64) -> Option<&Ban> {
+        self.ban(&BanTarget::Key(key), now_ms)
+    }
+
     fn ban(&self, target: &BanTarget, now_ms: u64) -> Option<&Ban> {
         let ban = self.tables.bans.get(target)?;
         ban.holds(now_ms).then_some(ban)
@@ -158,13 +164,14 @@ impl Policy {
         self.allowed(subject, Operation::Subscribe, filter) == Modes::ALL
     }
 
-    /// Whether this Topic Filter is refused whatever credentials the subject brings: a rule denies it, or the subject is a user of the cluster
+    /// Whether this Topic Filter is refused whatever credentials the subject brings: a rule denies it, or the subject is a user with a password
     /// and no rule allows it. Other clients may bring rules of their own.
     #[must_use]
     pub fn never_lets_subscribe(&self, subject: &Subject, filter: &str) -> bool {
         let is_known = || {
             let name = subject.username.as_deref();
-            name.is_some_and(|name| self.user(name).is_some())
+            let user = name.and_then(|name| self.user(name));
+            user.is_some_and(|user| user.password.is_some())
         };
         !self.may_subscribe(subject, filter)
             && (is_known()

@@ -70,24 +70,24 @@ impl Tables {
                 name,
                 password,
                 scram,
-            } => Ok(self.edit_user(name, touched, |user| {
-                user.password = password;
+            } => self.edit_user(name, touched, |user| {
+                user.password = Some(password);
                 user.scram = scram;
-            })),
+            }),
             Change::RenewPassword {
                 name,
                 was,
                 password,
-            } => Ok(self.edit_user(name, touched, |user| {
-                if user.password == was {
-                    user.password = password;
+            } => self.edit_user(name, touched, |user| {
+                if user.password == Some(was) {
+                    user.password = Some(password);
                 }
-            })),
+            }),
             Change::SetSuperuser { name, is_superuser } => {
-                Ok(self.edit_user(name, touched, |user| user.is_superuser = is_superuser))
+                self.edit_user(name, touched, |user| user.is_superuser = is_superuser)
             }
             Change::SetLimits { name, limits } => {
-                Ok(self.edit_user(name, touched, |user| user.limits = limits))
+                self.edit_user(name, touched, |user| user.limits = limits)
             }
             Change::RemoveUser { name } => Ok(match self.now.users.remove(&name) {
                 Some(_) => done(touched, Key::User(name)),
@@ -132,6 +132,7 @@ impl Tables {
         touched: &mut Vec<Key>,
     ) -> Result<Changed, Error> {
         check_name(&name)?;
+        user.check()?;
         match self.now.users.get(&name) {
             // An identical user, including the salt, means a retry after a lost response.
             Some(known) if **known == user => return Ok(Changed::Done),
@@ -150,17 +151,18 @@ impl Tables {
         name: String,
         touched: &mut Vec<Key>,
         edit: impl FnOnce(&mut User),
-    ) -> Changed {
+    ) -> Result<Changed, Error> {
         let Some(known) = self.now.users.get(&name) else {
-            return Changed::Absent;
+            return Ok(Changed::Absent);
         };
         let mut user = User::clone(known);
         edit(&mut user);
+        user.check()?;
         if user == **known {
-            return Changed::Done;
+            return Ok(Changed::Done);
         }
         self.now.users.insert(name.clone(), Arc::new(user));
-        done(touched, Key::User(name))
+        Ok(done(touched, Key::User(name)))
     }
 
     /// Adds all rules or none. A rule that already exists is not added again.

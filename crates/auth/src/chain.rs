@@ -98,15 +98,6 @@ impl Authenticator {
         policy.has_users() && self.order(allowed).any(|it| it == Kind::Users)
     }
 
-    /// Whether `auth.bind_client_ids` would let an authenticated client choose its client id.
-    #[must_use]
-    pub fn owns_client_id(identity: &Identity) -> bool {
-        let subject = &identity.subject;
-        // With a mere prefix, `ann` could take the ids of `ann-marie`.
-        let owner = subject.client_id.rsplit_once('-').map(|(user, _)| user);
-        subject.is_superuser || owner.is_some_and(|it| subject.username.as_deref() == Some(it))
-    }
-
     /// Whether a listener with these authenticators accepts tokens, and so the method [`JWT_METHOD`](crate::JWT_METHOD).
     #[must_use]
     pub fn takes_tokens(&self, allowed: Kinds) -> bool {
@@ -144,7 +135,7 @@ impl Authenticator {
     ) -> Result<Identity, Refusal> {
         for kind in self.order(request.authenticators) {
             let decision = match kind {
-                Kind::Certificate => self.by_certificate(request),
+                Kind::Certificate => self.by_certificate(policy, request),
                 Kind::Jwt => match &self.jwt {
                     Some(jwt) => jwt.decide(request).await,
                     None => Decision::Ignore,
@@ -185,7 +176,7 @@ impl Authenticator {
         order.filter(move |kind| allowed.contains(*kind))
     }
 
-    fn by_certificate(&self, request: &Request) -> Decision {
+    fn by_certificate(&self, policy: &Policy, request: &Request) -> Decision {
         let Some((source, names)) = self
             .config
             .certificate_name
@@ -194,13 +185,10 @@ impl Authenticator {
             return Decision::Ignore;
         };
         match source.username(names).map(Text::try_from) {
-            Some(Ok(username)) => Decision::Allow(Identity {
-                subject: Subject::user(username, request.client_id.clone()),
-                expires_at: None,
-                by: By::Certificate,
-                extras: Extras::default(),
-                mark: 0,
-            }),
+            Some(Ok(username)) => {
+                let client_id = request.client_id.clone();
+                Decision::Allow(Identity::of_certificate(username, policy, client_id))
+            }
             Some(Err(_)) | None => Decision::Ignore,
         }
     }
@@ -213,7 +201,8 @@ impl Authenticator {
             return Decision::Ignore;
         }
         let user = policy.user(username);
-        let hash = user.map(|user| &user.password);
+        // A user without a password is checked like an unknown one, which no password matches.
+        let hash = user.and_then(|user| user.password.as_ref());
         match (self.passwords.verify(username, hash, password).await, user) {
             (Ok(true), Some(user)) => Decision::Allow(Identity::of_user(
                 By::Users,

@@ -33,6 +33,10 @@ pub struct AuthConfig {
     /// hyphen. No user can then occupy another's client id. Other ids are refused with 0x85, except
     /// an empty one and those of superusers. Default false.
     pub bind_client_ids: bool,
+    /// Whether a client that is authenticated by its certificate must use the certificate's name as
+    /// its client id. Other ids, and an empty one, are refused with 0x85. Such a client is exempt from
+    /// `bind_client_ids`, and replaces a session that another user has opened with its id. Default false.
+    pub certificate_client_id: bool,
     /// Which name in a client certificate (mTLS) is the user name: `cn`, `dns`, `uri` or `email`; the first of its kind. It replaces the user name
     /// in CONNECT, and no password is required. Default off.
     pub certificate_name: Option<NameSource>,
@@ -133,6 +137,7 @@ impl Default for AuthConfig {
             password_memory: Duration::from_secs(600),
             password_sharing: Sharing::Tls,
             bind_client_ids: false,
+            certificate_client_id: false,
             certificate_name: None,
             jwt_secret_file: None,
             second_jwt_secret_file: None,

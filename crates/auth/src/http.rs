@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use hyper::StatusCode;
 use hyper::header::HeaderValue;
-use magpie_access::Subject;
+use magpie_access::{KeyHash, Subject};
 use magpie_config::Problem;
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -312,11 +312,16 @@ fn document(request: &Request) -> Value {
         }
     }
     if let Some(names) = &request.certificate {
+        let details = names.details.as_ref();
         document["certificate"] = json!({
             "common_name": names.common_name,
             "dns_names": names.dns_names,
             "uris": names.uris,
             "emails": names.emails,
+            "serial": details.map(|it| &it.serial),
+            "issuer": details.map(|it| &it.issuer),
+            "key_sha256": details.map(|it| KeyHash(it.key_sha256).to_string()),
+            "expires_ms": details.map(|it| it.expires_ms),
         });
     }
     document

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use magpie_access::{Policy, Subject, User};
+use magpie_access::{Limits, PasswordHash, Policy, Subject, User};
 use magpie_codec::Text;
 
 use crate::{CertificateNames, Extras, Kinds, Refusal};
@@ -90,11 +90,25 @@ impl Identity {
         }
     }
 
+    /// The identity of a client whose certificate has the name `username`.
+    pub(crate) fn of_certificate(username: Text, policy: &Policy, client_id: Text) -> Self {
+        Self {
+            extras: Extras::limited(certificate_limits(policy, &username)),
+            subject: Subject::user(username, client_id),
+            expires_at: None,
+            by: By::Certificate,
+            mark: 0,
+        }
+    }
+
     /// A number that changes with the user's password, SCRAM keys, superuser flag and limits. A change ends older connections.
     #[must_use]
     pub fn mark_of(user: &User) -> u64 {
         let mut hasher = DefaultHasher::new();
-        user.password.mark().hash(&mut hasher);
+        user.password
+            .as_ref()
+            .map(PasswordHash::mark)
+            .hash(&mut hasher);
         user.is_superuser.hash(&mut hasher);
         if let Some(scram) = &user.scram {
             scram.stored_key.hash(&mut hasher);
@@ -104,6 +118,7 @@ impl Identity {
     }
 
     /// Whether the identity is still valid under a newer policy: a user of the cluster must exist and be unchanged.
+    /// A client with a certificate must have the same limits.
     #[must_use]
     pub fn holds(&self, policy: &Policy) -> bool {
         match self.by {
@@ -113,9 +128,20 @@ impl Identity {
                 .as_ref()
                 .and_then(|name| policy.user(name))
                 .is_some_and(|user| Self::mark_of(user) == self.mark),
-            By::Anonymous | By::Jwt | By::Http | By::Certificate => true,
+            By::Certificate => {
+                let name = self.subject.username.as_deref().unwrap_or_default();
+                certificate_limits(policy, name) == self.extras.limits
+            }
+            By::Anonymous | By::Jwt | By::Http => true,
         }
     }
+}
+
+/// A user with a password may be another party, which only has the name that a CA has signed. So
+/// only a user without one lends its limits to a certificate.
+fn certificate_limits(policy: &Policy, name: &str) -> Limits {
+    let user = policy.user(name).filter(|user| user.password.is_none());
+    user.map(|user| user.limits).unwrap_or_default()
 }
 
 impl By {

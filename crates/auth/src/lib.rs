@@ -6,6 +6,7 @@
 
 mod certificate;
 mod chain;
+mod client_id;
 mod config;
 mod extras;
 mod files;
@@ -25,12 +26,13 @@ mod web;
 
 pub use certificate::NameSource;
 pub use chain::{AnonymousAccess, Authenticator, Login};
+pub use client_id::IdClaim;
 pub use config::{AuthConfig, Kind, Kinds};
 pub use extras::{Extras, FirstSubscription};
 pub use files::AuthFile;
 pub use identity::{By, Identity, Request};
 pub use jwt::METHOD as JWT_METHOD;
-pub use magpie_tls::CertificateNames;
+pub use magpie_tls::{CertificateDetails, CertificateNames};
 pub use password_cache::PasswordCache;
 pub use publish_check::{CheckRequest, OnFailure, PublishCheck, PublishCheckConfig, Verdict};
 pub use refusal::Refusal;

@@ -44,7 +44,7 @@ pub use handle::ClientInfo;
 pub use latency::{Distribution, Latencies};
 pub use limits::publish_rate::{BytesCount, RatePolicy};
 pub use limits::session::SessionConfig;
-pub use magpie_auth::{AnonymousAccess, Login};
+pub use magpie_auth::{AnonymousAccess, CertificateDetails, Login};
 pub use magpie_config::Problem;
 pub use magpie_session::{SubscriptionChange, WantedOptions};
 pub use magpie_transport::{

@@ -452,11 +452,13 @@ impl Publisher {
                 let Delay {
                     seconds,
                     permit,
+                    client_key,
                     limits,
                 } = **delay;
                 // The clock's fraction of a millisecond must not make the message early.
                 let due_ms = self.deliverer.clock.later_ms() + 1 + u64::from(seconds) * 1000;
-                let publish = Publish::new(&head, Arc::clone(&outgoing.message));
+                let mut publish = Publish::new(&head, Arc::clone(&outgoing.message));
+                publish.condition = client_key.map(|key| Condition::Permitted(permit, Some(key)));
                 batch.records.push(
                     &ScheduleRecord::Add {
                         due_ms,

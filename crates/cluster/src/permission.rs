@@ -79,7 +79,10 @@ pub(crate) async fn check(
 fn is_locked_out(policy: &Policy, permit: Permit, publish: &Publish, now_ms: u64) -> bool {
     let user = publish.user().map(Text::as_str);
     let is_deleted = permit == Permit::User && user.and_then(|it| policy.user(it)).is_none();
-    is_deleted || policy.name_ban(&publish.client.0, user, now_ms).is_some()
+    let key_ban = publish
+        .client_key()
+        .and_then(|key| policy.key_ban(key, now_ms));
+    is_deleted || key_ban.is_some() || policy.name_ban(&publish.client.0, user, now_ms).is_some()
 }
 
 fn verdict<'a>(policy: &Policy, permit: Permit, publish: &'a Publish) -> Verdict<'a> {

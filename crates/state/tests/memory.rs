@@ -105,6 +105,7 @@ impl Phones {
                 session_expiry_s: 86_400,
                 will: None,
                 owner: None,
+                replaces_foreign: false,
                 replaces: None,
             }));
             let epoch = |n| Epoch::at(epochs, n - first);

@@ -22,7 +22,7 @@ pub use chain::has_lost_intermediates;
 pub use failure::explain;
 pub use files::{Error, authorities, certificates, private_key};
 pub use magpie_clock::Clock;
-pub use names::{CertificateNames, names};
+pub use names::{CertificateDetails, CertificateNames, is_ca, names};
 pub use revocation::{CertificateId, ClientCas};
 pub use validity::Validity;
 

@@ -16,7 +16,7 @@ fn hash(text: &str) -> PasswordHash {
 
 fn user(text: &str) -> User {
     User {
-        password: hash(text),
+        password: Some(hash(text)),
         scram: None,
         is_superuser: false,
         limits: Limits::default(),
@@ -91,7 +91,7 @@ fn a_new_password_leaves_the_rest_as_it_is() {
     let known = tables.snapshot();
     let known = known.user("anna").unwrap();
     assert!(known.is_superuser);
-    assert_eq!(known.password, hash(B));
+    assert_eq!(known.password, Some(hash(B)));
 }
 
 #[test]
@@ -223,6 +223,30 @@ fn bans_find_whom_they_mean_while_they_hold() {
     assert!(is_banned("c2", None, "2001:db8::1", 0));
     assert!(!is_banned("c2", None, "2001:db9::1", 0));
     assert!(policy.address_ban("10.0.0.7".parse().unwrap(), 0).is_some());
+}
+
+#[test]
+fn a_user_without_a_password_never_becomes_a_superuser() {
+    let mut tables = Tables::default();
+    let name = || String::from("pump");
+    let set = |is_superuser| Change::SetUser {
+        name: name(),
+        user: User {
+            password: None,
+            is_superuser,
+            ..user(A)
+        },
+        expect: UserIs::NewOrKnown,
+    };
+    let promote = Change::SetSuperuser {
+        name: name(),
+        is_superuser: true,
+    };
+    assert_eq!(apply(&mut tables, set(false)), Ok(Changed::Done));
+    for change in [set(true), promote] {
+        assert_eq!(apply(&mut tables, change), Err(Error::NeedsPassword));
+    }
+    assert!(!tables.snapshot().user("pump").unwrap().is_superuser);
 }
 
 #[test]
@@ -388,7 +412,7 @@ fn any_change() -> impl Strategy<Value = Change> {
             |(name, password, is_superuser, expect)| Change::SetUser {
                 name,
                 user: User {
-                    password,
+                    password: Some(password),
                     scram: None,
                     is_superuser,
                     limits: Limits::default(),

@@ -1,4 +1,4 @@
-//! `/bans`: the clients, users and addresses that may not connect.
+//! `/bans`: the clients, users, addresses and keys that may not connect.
 
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -18,7 +18,7 @@ use crate::state::SharedState;
 /// The most entries on one page.
 pub const LIMIT_MAX: usize = 10_000;
 
-pub(super) const TARGET: &str = "`client:ID`, `user:NAME`, `address:IP` or `network:IP/BITS`.";
+pub(super) const TARGET: &str = "`client:ID`, `user:NAME`, `address:IP`, `network:IP/BITS`, or `key:SHA256` with the `key_sha256` of a client certificate.";
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -39,14 +39,15 @@ pub(super) fn routes() -> Vec<Route> {
                 200,
                 "The ban applies on this node, and on the others within a heartbeat.",
             )
-            .response(409, "There are too many bans, or the reason is too long."),
+            .response(409, "There are too many bans, the reason is too long, or a ban of a key needs data format 8."),
         Route::delete("/bans/{target}", remove)
             .scopes(&[Admin])
             .audited("ban.remove")
             .doc("removeBan", "Remove a ban")
             .parameter("target", TARGET)
             .response(204, "The ban is removed.")
-            .response(404, "There is no such ban."),
+            .response(404, "There is no such ban.")
+.response(409, "A ban of a key needs data format 8."),
     ]
 }
 
@@ -62,7 +63,7 @@ struct BanList {
 #[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Ban {
-    /// `client:ID`, `user:NAME`, `address:IP` or `network:IP/BITS`.
+    /// `client:ID`, `user:NAME`, `address:IP`, `network:IP/BITS` or `key:SHA256`.
     pub target: String,
     /// A note for operators; clients do not see it.
     pub reason: String,

@@ -7,8 +7,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use axum::Json;
 use axum::extract::State;
 use magpie_access::Scope::{Backend, Read};
-use magpie_access::{BanTarget, Network};
-use magpie_broker::{ClientInfo, ClientPlace, ClientQuery, Search};
+use magpie_access::{BanTarget, KeyHash, Network};
+use magpie_broker::{CertificateDetails, ClientInfo, ClientPlace, ClientQuery, Search};
 use magpie_codec::Text;
 use magpie_state::ClientId;
 use serde::{Deserialize, Serialize};
@@ -123,6 +123,8 @@ pub struct Client {
     /// The authentication method: `anonymous`, `users`, `scram`, `jwt`, `http` or `certificate`.
     #[serde(default)]
     pub authenticated_by: String,
+    /// The client certificate; null without one, or if a proxy has ended TLS.
+    pub certificate: Option<Certificate>,
     /// The client's address and port.
     pub remote: String,
     /// The name of the listener that accepted it, such as `mqtts` for `mqtts_listen`; null if its node is older than 0.7.0.
@@ -154,6 +156,24 @@ pub struct Client {
     /// The bytes of those messages.
     #[cfg_attr(test, schemars(with = "u64"))]
     pub waiting_bytes: Option<u64>,
+}
+
+/// The certificate of a connected client.
+#[derive(Clone, Serialize, Deserialize)]
+#[cfg_attr(
+    test,
+    derive(schemars::JsonSchema),
+    schemars(rename = "ClientCertificate")
+)]
+pub struct Certificate {
+    /// The serial number, in upper-case hexadecimal.
+    pub serial: String,
+    /// The distinguished name of the CA.
+    pub issuer: String,
+    /// The SHA-256 of the public key in hexadecimal, which a ban names as `key:SHA256`.
+    pub key_sha256: String,
+    /// When the certificate expires, as Unix time in milliseconds.
+    pub expires_ms: u64,
 }
 
 /// Requests a page of the clients of one node.
@@ -392,11 +412,13 @@ impl From<&ClientInfo> for Client {
             let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
             u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
         };
+        let details = info.certificate.as_ref().and_then(|it| it.details.as_ref());
         Self {
             id: info.client.to_string(),
             node: None,
             user: info.username.clone(),
             authenticated_by: info.authenticated_by.to_owned(),
+            certificate: details.map(Certificate::from),
             remote: info.remote.to_string(),
             listener: info.listener.clone(),
             version: info.version.to_string(),
@@ -415,6 +437,17 @@ impl From<&ClientInfo> for Client {
     }
 }
 
+impl From<&CertificateDetails> for Certificate {
+    fn from(details: &CertificateDetails) -> Self {
+        Self {
+            serial: details.serial.clone(),
+            issuer: details.issuer.clone(),
+            key_sha256: KeyHash(details.key_sha256).to_string(),
+            expires_ms: details.expires_ms,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
@@ -427,6 +460,7 @@ mod tests {
             node: None,
             user: None,
             authenticated_by: String::from("anonymous"),
+            certificate: None,
             remote: String::from("127.0.0.1:1"),
             listener: None,
             version: String::from("5.0"),

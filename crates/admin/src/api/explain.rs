@@ -120,6 +120,7 @@ async fn explain(
     let obstacle = match login {
         _ if ban.is_some() => Some("the user or the client id is banned"),
         Login::UnknownUser => Some("there is no such user"),
+        Login::NoPassword => Some("the user has no password, and auth.certificate_name is not set"),
         Login::NeedsCredentials => {
             Some("a client without credentials cannot connect unless allow_anonymous is set")
         }

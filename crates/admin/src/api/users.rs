@@ -1,4 +1,4 @@
-//! `/users`: the users that authenticate with a password. Password hashes are never returned.
+//! `/users`: the users that authenticate with a password, or hold the limits of a certificate. Password hashes are never returned.
 
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -89,7 +89,8 @@ pub(super) fn routes() -> Vec<Route> {
             )
             .parameter("name", "The user name.")
             .response(204, "The flag is set.")
-            .response(404, "There is no such user."),
+            .response(404, "There is no such user.")
+            .response(409, "A user without a password cannot be a superuser."),
         Route::put("/users/{name}/limits", set_limits)
             .scopes(&[Admin])
             .audited("user.limits")
@@ -137,6 +138,9 @@ pub enum AnonymousAccess {
 pub struct User {
     /// The user name.
     pub name: String,
+    /// Whether the user has no password, and only holds the limits for certificates with its name. Absent if it has one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_password: bool,
     /// Whether the user bypasses the ACL rules.
     pub superuser: bool,
     /// Whether the user can authenticate with SCRAM-SHA-256.
@@ -152,12 +156,16 @@ pub struct User {
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(description = ""))]
 #[serde(deny_unknown_fields)]
 pub struct NewUser {
-    /// 1 to 1024 bytes. Either this or `password_hash` is required.
+    /// 1 to 1024 bytes. Either this, `password_hash` or `no_password` is required.
     #[cfg_attr(test, schemars(extend("format" = "password")))]
     pub password: Option<String>,
     /// An argon2id hash in PHC format, instead of `password`. From data format 3 on, also a hash of Mosquitto or EMQX; some need format 4.
     #[cfg_attr(test, schemars(extend("format" = "password")))]
     pub password_hash: Option<String>,
+    /// Whether the user has no password. It cannot log in, and its limits apply to the clients whose certificates have its name. Needs data format 8.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[cfg_attr(test, schemars(!skip_serializing_if))]
+    pub no_password: bool,
     /// Whether the user bypasses the ACL rules.
     #[serde(default)]
     pub superuser: bool,
@@ -255,7 +263,14 @@ async fn put(
     check_limits(new.limits)?;
     let (is_superuser, has_scram) = (new.superuser, new.scram);
     let (password, scram) = match (new.password, new.password_hash) {
-        (Some(password), None) => hashed(state, password, has_scram).await?,
+        (password, hash) if new.no_password => {
+            check_passwordless(password.or(hash).is_some(), is_superuser, has_scram)?;
+            (None, None)
+        }
+        (Some(password), None) => {
+            let (hash, scram) = hashed(state, password, has_scram).await?;
+            (Some(hash), scram)
+        }
         (None, Some(_)) if has_scram => {
             return Err(ApiError::bad_request(
                 &"SCRAM needs the password itself, not a hash",
@@ -263,7 +278,10 @@ async fn put(
         }
         (None, Some(hash)) => {
             let hash = PasswordHash::try_from(hash).map_err(|error| ApiError::bad_request(&error));
-            (hash.map_err(|error| error.field("password_hash"))?, None)
+            (
+                Some(hash.map_err(|error| error.field("password_hash"))?),
+                None,
+            )
         }
         _ => {
             return Err(ApiError::bad_request(
@@ -281,7 +299,10 @@ async fn put(
     state
         .change_access(Change::SetUser { name, user, expect })
         .await?;
-    let details = json!({ "superuser": is_superuser, "scram": has_scram });
+    let mut details = json!({ "superuser": is_superuser, "scram": has_scram });
+    if new.no_password {
+        details["no_password"] = true.into();
+    }
     Ok(Extension(Details(details)))
 }
 
@@ -346,6 +367,24 @@ pub(super) fn check_limits(limits: Limits) -> Result<(), ApiError> {
     }
 }
 
+/// Checks the other fields of a request with `no_password`.
+pub(super) fn check_passwordless(
+    has_password: bool,
+    is_superuser: bool,
+    has_scram: bool,
+) -> Result<(), ApiError> {
+    if has_password {
+        let why = "give either a password or no_password, not both";
+        return Err(ApiError::bad_request(&why).field("no_password"));
+    }
+    if is_superuser || has_scram {
+        return Err(
+            ApiError::bad_request(&magpie_access::Error::NeedsPassword).field("no_password")
+        );
+    }
+    Ok(())
+}
+
 async fn remove(
     State(state): State<SharedState>,
     Path(name): Path<String>,
@@ -364,6 +403,7 @@ impl User {
     fn of(name: &str, user: &magpie_access::User) -> Self {
         Self {
             name: name.to_owned(),
+            no_password: user.password.is_none(),
             superuser: user.is_superuser,
             scram: user.scram.is_some(),
             limits: user.limits,

@@ -1,4 +1,4 @@
-// Who may not connect: clients, users, addresses and networks.
+// Who may not connect: clients, users, addresses, networks and keys.
 
 import { ask, one, query as path } from './api.js';
 import { dialog } from './dialog.js';
@@ -10,7 +10,7 @@ import { moment } from './words.js';
 
 /** Bans that are read at once when one is searched for. */
 const READ = 5000;
-const KINDS = [['client', 'client id'], ['user', 'user name'], ['address', 'IP address'], ['network', 'network (CIDR, e.g. 192.0.2.0/24)']];
+const KINDS = [['client', 'client id'], ['user', 'user name'], ['address', 'IP address'], ['network', 'network (CIDR, e.g. 192.0.2.0/24)'], ['key', 'public key (SHA-256, in hexadecimal)']];
 const LENGTHS = [['', 'permanent'], ['3600', '1 hour'], ['86400', '1 day'], ['604800', '1 week'], ['2592000', '30 days']];
 
 export function show(main, { query, signal }) {

@@ -41,8 +41,8 @@ async function connected(id, signal) {
 }
 
 /** Answers whether the client was banned, once its connection has ended. */
-async function ban(id) {
-  if (!await editBan({ target: `client:${id}` })) return false;
+async function ban(id, target) {
+  if (!await editBan({ target })) return false;
   for (let looks = 0; looks < LOOKS_AFTER_BAN && (await connected(id)).client; looks += 1) {
     await new Promise((resolve) => setTimeout(resolve, LOOK_EVERY_MS));
   }
@@ -73,7 +73,8 @@ function parts(id, { client, missing }, session, { subscriptions, whyUnknown }, 
     make('div', { class: 'row middle' },
       client ? adminButton('Disconnect', () => act(() => dialog(disconnect))) : null,
       session ? adminButton('Delete the session', () => act(() => dialog(end))) : null,
-      adminButton('Ban', () => act(() => ban(id))),
+      adminButton('Ban', () => act(() => ban(id, `client:${id}`))),
+      client?.certificate ? adminButton('Ban the key', () => act(() => ban(id, `key:${client.certificate.key_sha256}`))) : null,
       make('a', { href: path('#/trace', { client: id }) }, 'Trace this client')),
     make('div', { class: 'columns' }, make('section', {}, make('h2', {}, 'Connection'), make('div', { class: 'card pad' }, client ? connection(client) : absent(missing))),
       make('section', {}, make('h2', {}, 'Session'), make('div', { class: 'card pad' }, session ? session.whyUnknown ?? stored(session) : 'No persistent session.'))),
@@ -114,12 +115,21 @@ function absent(missing) {
 function connection(client) {
   return facts([
     ['Node', client.node ?? 'this node'], ['Address', client.remote], ['User', client.user === null ? '–' : linkToUser(client.user)], ['Authenticated by', client.authenticated_by],
+    ...(client.certificate ? certificate(client.certificate) : []),
     ['MQTT version', client.version], ['Connected', `${moment(client.connected_at_ms)}, ${ago(client.connected_at_ms)} ago`],
     ['Listener', client.listener ?? '–'], ['Epoch', String(client.epoch)], ['Keep Alive', client.keep_alive_s ? `${client.keep_alive_s} s` : 'off'],
     ['Published', `${some(client.messages_received, 'message')}, ${bytes(client.bytes_received)}`],
     ['Delivered', `${some(client.messages_sent, 'message')}, ${bytes(client.bytes_sent)}`],
     ['Queued on the node', some(client.waiting, 'message')],
   ]);
+}
+
+/** @param {{ serial: string, issuer: string, key_sha256: string, expires_ms: number }} details */
+function certificate({ serial, issuer, key_sha256: key, expires_ms: expires }) {
+  return [
+    ['Certificate issuer', issuer], ['Serial number', make('span', { class: 'mono' }, serial)],
+    ['Key (SHA-256)', make('span', { class: 'mono' }, key)], ['Certificate expires', moment(expires)],
+  ];
 }
 
 function stored(session) {

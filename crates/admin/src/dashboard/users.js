@@ -31,9 +31,10 @@ export function show(main, { query, signal }) {
       { title: 'Name', cell: ({ name }) => linkToUser(name) },
       { title: 'Superuser', cell: ({ superuser }) => (superuser ? make('span', { class: 'warn' }, 'yes') : 'no') },
       { title: 'SCRAM-SHA-256', cell: ({ scram }) => (scram ? 'yes' : 'no') },
+      { title: 'Password', cell: ({ no_password: none }) => (none ? 'none' : 'yes') },
       { title: '', is: 'do', cell: (user) => [
         adminButton('Password', () => setPassword(user), { class: 'quiet', 'aria-label': `Set the password of ${user.name}` }),
-        adminButton(user.superuser ? 'Revoke superuser' : 'Grant superuser', () => setSuperuser(user), { class: 'quiet', 'aria-label': `${user.superuser ? 'Revoke superuser from' : 'Grant superuser to'} ${user.name}` }),
+        user.no_password ? null : adminButton(user.superuser ? 'Revoke superuser' : 'Grant superuser', () => setSuperuser(user), { class: 'quiet', 'aria-label': `${user.superuser ? 'Revoke superuser from' : 'Grant superuser to'} ${user.name}` }),
         adminButton('Remove', () => remove(user), { class: 'quiet danger', 'aria-label': `Remove ${user.name}` }),
       ] },
     ],

@@ -26,6 +26,8 @@ pub enum Login {
     Nameless,
     /// Nobody knows the name.
     UnknownUser,
+    /// The user has no password, and no other authenticator is configured.
+    NoPassword,
     /// It has no name, and needs one.
     NeedsCredentials,
 }
@@ -55,7 +57,11 @@ impl Authenticator {
         match user {
             None if takes_anonymous || self.hook.is_some() => Login::Possible,
             None => Login::NeedsCredentials,
-            Some(name) if self.has_others || policy.user(name).is_some() => Login::Possible,
+            Some(_) if self.has_others => Login::Possible,
+            Some(name) if policy.user(name).is_some_and(|it| it.password.is_none()) => {
+                Login::NoPassword
+            }
+            Some(name) if policy.user(name).is_some() => Login::Possible,
             Some(_) if takes_anonymous && !self.is_set_up(policy) => Login::Nameless,
             Some(_) => Login::UnknownUser,
         }

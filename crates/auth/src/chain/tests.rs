@@ -20,7 +20,7 @@ pub(crate) fn set_user(tables: &mut Tables, name: &str, user: User) {
 
 pub(crate) fn user(password: &[u8]) -> User {
     User {
-        password: PasswordHash::of(password, [1; SALT_BYTES]).unwrap(),
+        password: Some(PasswordHash::of(password, [1; SALT_BYTES]).unwrap()),
         scram: None,
         is_superuser: false,
         limits: magpie_access::Limits::default(),
@@ -186,4 +186,55 @@ fn an_identity_holds_while_its_user_is_as_it_was() {
         set_user(&mut tables, "ann", changed);
         assert!(!identity.holds(&Policy::new(&tables)));
     }
+}
+
+#[tokio::test]
+async fn a_user_without_a_password_accepts_none() {
+    let mut tables = Tables::default();
+    set_user(
+        &mut tables,
+        "pump",
+        User {
+            password: None,
+            ..user(b"secret")
+        },
+    );
+    let policy = Policy::new(&tables);
+    for password in [None, Some(&b""[..]), Some(b"secret")] {
+        let attempt = Request {
+            allow_anonymous: Some(true),
+            ..request(Some("pump"), password)
+        };
+        assert_eq!(by(&policy, attempt).await, Err(Refusal::BadCredentials));
+    }
+}
+
+#[test]
+fn a_certificate_takes_only_limits_and_only_from_a_user_without_a_password() {
+    let privileged = User {
+        is_superuser: true,
+        limits: magpie_access::Limits::EXEMPT,
+        ..user(b"secret")
+    };
+    let passwordless = User {
+        password: None,
+        is_superuser: false,
+        ..privileged.clone()
+    };
+    let policies = [privileged, passwordless].map(|user| {
+        let mut tables = Tables::default();
+        set_user(&mut tables, "pump", user);
+        Policy::new(&tables)
+    });
+    let name = || Text::from_static("pump");
+    let [plain, limited] = policies
+        .each_ref()
+        .map(|it| Identity::of_certificate(name(), it, name()));
+    assert_eq!(
+        plain,
+        Identity::of_certificate(name(), &Policy::default(), name())
+    );
+    assert_eq!(limited.extras.limits, magpie_access::Limits::EXEMPT);
+    assert!(plain.holds(&policies[0]) && !plain.holds(&policies[1]));
+    assert!(limited.holds(&policies[1]) && !limited.holds(&Policy::default()));
 }

@@ -12,7 +12,7 @@ const SECRET: [u8; 32] = [9; 32];
 fn policy(name: &str, verifier: Option<ScramVerifier>) -> Policy {
     let mut tables = Tables::default();
     let user = magpie_access::User {
-        password: PasswordHash::of(b"pencil", [1; SALT_BYTES]).unwrap(),
+        password: Some(PasswordHash::of(b"pencil", [1; SALT_BYTES]).unwrap()),
         scram: verifier,
         is_superuser: false,
         limits: magpie_access::Limits::default(),

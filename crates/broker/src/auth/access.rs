@@ -17,6 +17,7 @@ use magpie_session::Eviction;
 use magpie_transport::Peer;
 use tokio::sync::{Semaphore, watch};
 
+use crate::auth::credentials::client_key;
 use crate::auth::reserved_topics;
 use crate::handle::Handle;
 use crate::listener_table::Listeners;
@@ -127,6 +128,20 @@ impl Access {
         });
     }
 
+    /// Whether a ban names the client id, the authenticated user, the address or the key of a client.
+    pub(crate) fn is_banned(
+        &self,
+        policy: &Policy,
+        client_id: &str,
+        username: Option<&str>,
+        peer: &Peer,
+    ) -> bool {
+        let now_ms = self.ban_time_ms();
+        let ban = policy.ban_of(client_id, username, peer.remote.ip(), now_ms);
+        ban.or_else(|| policy.key_ban(client_key(peer)?, now_ms))
+            .is_some()
+    }
+
     /// The reason to disconnect an authenticated client under `policy`: it is banned, its certificate is revoked, or its user was deleted or changed.
     pub(crate) fn eviction_reason(
         &self,
@@ -136,13 +151,7 @@ impl Access {
     ) -> Option<Eviction> {
         let subject = &identity.subject;
         let username = subject.username.as_deref();
-        let ban = policy.ban_of(
-            &subject.client_id,
-            username,
-            peer.remote.ip(),
-            self.ban_time_ms(),
-        );
-        if ban.is_some() {
+        if self.is_banned(policy, &subject.client_id, username, peer) {
             Some(Eviction::Banned)
         } else if self.listeners.is_revoked(peer) {
             Some(Eviction::CertificateRevoked)

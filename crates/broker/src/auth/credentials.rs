@@ -2,9 +2,12 @@
 //!
 //! The authenticators decide; this module does not.
 
+use magpie_access::KeyHash;
 use magpie_auth::{Refusal, Request};
+use magpie_cluster::Cluster;
 use magpie_codec::{ProtocolVersion, ReasonCode};
 use magpie_session::Credentials;
+use magpie_state::Version;
 use magpie_transport::Peer;
 
 use crate::listener_table::ListenerAuth;
@@ -32,6 +35,17 @@ pub(crate) fn request(credentials: &Credentials, peer: &Peer, listener: Listener
         allow_anonymous: listener.allow_anonymous,
         is_loopback: listener.is_loopback,
     }
+}
+
+/// The key of the client's certificate, if this node has seen one.
+pub(crate) fn client_key(peer: &Peer) -> Option<KeyHash> {
+    let details = peer.certificate.as_ref()?.details.as_ref()?;
+    Some(KeyHash(details.key_sha256))
+}
+
+/// The [key](client_key) for a will or a scheduled message, if the data format can store it.
+pub(crate) fn stored_key(peer: &Peer, cluster: &Cluster) -> Option<KeyHash> {
+    client_key(peer).filter(|_| cluster.allows(Version::KEY_BANS))
 }
 
 /// The reason code for CONNACK (or for DISCONNECT after re-authentication), and the text for the audit log.

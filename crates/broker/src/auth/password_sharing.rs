@@ -60,9 +60,9 @@ async fn renew(access: &Access, registry: &Registry, period: Duration) {
             let now = Instant::now();
             for identity in handles.iter().filter_map(|handle| handle.identity()) {
                 if let (By::Users, Some(name)) = (identity.by, &identity.subject.username)
-                    && let Some(user) = policy.user(name)
+                    && let Some(hash) = policy.user(name).and_then(|it| it.password.as_ref())
                 {
-                    cache.renew(name, &user.password, now);
+                    cache.renew(name, hash, now);
                 }
             }
             tokio::task::yield_now().await;

@@ -21,7 +21,7 @@ pub(crate) fn upgrade_hash(
         return;
     }
     let name = identity.subject.username.as_deref().unwrap_or_default();
-    let was = policy.user(name).map(|user| &user.password);
+    let was = policy.user(name).and_then(|user| user.password.as_ref());
     let was = was.filter(|hash| hash.is_foreign());
     let (Some(was), Some(presented)) = (was.cloned(), request.password.clone()) else {
         return;

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use magpie_audit::What;
-use magpie_auth::Authenticator;
+use magpie_auth::IdClaim;
 use magpie_cluster::Attach;
 use magpie_codec::ReasonCode;
 use magpie_inbox::QueueLock;
@@ -17,6 +17,7 @@ use magpie_session::{Answer, Eviction, Ticket};
 use magpie_state::{ClientId, ShareSession, StoredWill, Version};
 
 use super::Driver;
+use crate::auth::credentials::stored_key;
 use crate::auth::reserved_topics::bridge_of;
 use crate::handle::ConnectInfo;
 use crate::mailbox::AttachResult;
@@ -64,18 +65,20 @@ impl Driver {
             return self.session.handle_answer(ticket, refused, now);
         }
         let access = &self.node.access;
-        if !wanted.assigned
-            && self.node.current.get().auth.bind_client_ids
-            && !Authenticator::owns_client_id(permissions.identity())
+        let current = self.node.current.get();
+        let claim = match current
+            .auth
+            .claim_client_id(permissions.identity(), wanted.assigned)
         {
-            let why =
-                "auth.bind_client_ids needs the client id USER-DEVICE, with no hyphen in DEVICE";
-            let user = permissions.username().map(|it| it.as_str());
-            let remote = self.handle.peer.remote;
-            access.audit_refusal(What::Connect, why, &wanted.client_id, user, remote, None);
-            let refused = Answer::AttachRefused(ReasonCode::ClientIdentifierNotValid);
-            return self.session.handle_answer(ticket, refused, now);
-        }
+            Ok(claim) => claim,
+            Err(why) => {
+                let user = permissions.username().map(|it| it.as_str());
+                let remote = self.handle.peer.remote;
+                access.audit_refusal(What::Connect, why, &wanted.client_id, user, remote, None);
+                let refused = Answer::AttachRefused(ReasonCode::ClientIdentifierNotValid);
+                return self.session.handle_answer(ticket, refused, now);
+            }
+        };
         let will = wanted.will.as_ref();
         if let Some(reason) = will.and_then(|it| refusal_of_will(&self.node.cluster, it)) {
             let refused = Answer::AttachRefused(reason);
@@ -135,9 +138,12 @@ impl Driver {
                     will: *will,
                     publish_ms: self.node.cluster.clock.later_ms(),
                     permit,
+                    client_key: permit
+                        .and_then(|_| stored_key(&self.handle.peer, &self.node.cluster)),
                 })
             }),
             owner: identity.subject.username.clone(),
+            replaces_foreign: claim == IdClaim::Certified,
             user_sessions_max: identity.extras.limits.user_sessions_max,
         };
         task::spawn(attach::run(

@@ -47,9 +47,7 @@ impl Driver {
         }
         let access = &self.node.access;
         let policy = access.policy();
-        let address = self.handle.peer.remote.ip();
-        let ban = policy.ban_of(&credentials.client_id, None, address, access.ban_time_ms());
-        if ban.is_some() {
+        if access.is_banned(&policy, &credentials.client_id, None, &self.handle.peer) {
             let answer = Err((ReasonCode::Banned, "banned"));
             return self.authenticated(ticket, answer, None, now);
         }

@@ -12,6 +12,7 @@ use magpie_session::{Answer, Eviction};
 
 use super::Driver;
 use super::publishing::Publishing;
+use crate::auth::credentials::stored_key;
 use crate::chats::publish::Claim;
 use crate::publish::check::{Check, Checked, replaced};
 use crate::publish::refusal::{Cause, HELD_BACK, Refusal};
@@ -45,7 +46,8 @@ impl Publishing<'_> {
         let permit = self
             .permissions
             .permit(topic, outgoing.qos, outgoing.retain);
-        outgoing.purpose = Purpose::scheduled(&self.node.cluster, seconds, permit);
+        let key = stored_key(&self.handle.peer, &self.node.cluster);
+        outgoing.purpose = Purpose::scheduled(&self.node.cluster, seconds, permit, key);
         Ok(())
     }
 

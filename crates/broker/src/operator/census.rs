@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
-use magpie_auth::Authenticator;
+use magpie_auth::By;
 use magpie_codec::Text;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +22,12 @@ pub struct Census {
     pub persistent: usize,
     /// The number of those whose client id `auth.bind_client_ids` would refuse.
     pub unbound: usize,
+    /// The number of unbound clients that `auth.certificate_client_id` would exempt.
+    #[serde(default)]
+    pub unbound_certified: usize,
+    /// The number of clients whose client id `auth.certificate_client_id` would refuse.
+    #[serde(default)]
+    pub misnamed: usize,
     /// The users with the most clients, and the number of their clients. Users with a session limit of their own are left out.
     pub users: Vec<(String, usize)>,
 }
@@ -35,8 +41,12 @@ pub(crate) fn take(registry: &Registry) -> Census {
         };
         census.connected += 1;
         census.persistent += usize::from(handle.is_persistent());
-        let is_bound = handle.has_assigned_id() || Authenticator::owns_client_id(&identity);
+        let is_bound = handle.has_assigned_id() || identity.has_bound_id();
         census.unbound += usize::from(!is_bound);
+        if identity.by == By::Certificate {
+            census.unbound_certified += usize::from(!is_bound);
+            census.misnamed += usize::from(!identity.has_name_as_id());
+        }
         if let Some(name) = &identity.subject.username
             && identity.extras.limits.user_sessions_max.is_none()
         {

@@ -220,7 +220,7 @@ async fn prepare(
         check: None,
         original: None,
         purpose: delay.map_or(Purpose::Plain, |seconds| {
-            Purpose::scheduled(cluster, seconds, Permit::Unrestricted)
+            Purpose::scheduled(cluster, seconds, Permit::Unrestricted, None)
         }),
     };
     if outgoing.key.is_some() && (new.qos == QoS::AtMostOnce || outgoing.is_direct(cluster)) {

@@ -1,5 +1,6 @@
 //! Turns a message to `$delayed/SECONDS/TOPIC` into one for its real topic, with a delay. The topic's partition stores and later publishes it.
 
+use magpie_access::KeyHash;
 use magpie_cluster::Cluster;
 use magpie_codec::TopicName;
 use magpie_state::{Permit, ScheduleLimits, Version};
@@ -14,14 +15,21 @@ const PREFIX: &str = "$delayed/";
 pub(crate) struct Delay {
     pub(crate) seconds: u32,
     pub(crate) permit: Permit,
+    pub(crate) client_key: Option<KeyHash>,
     pub(crate) limits: ScheduleLimits,
 }
 
 impl Purpose {
-    pub(crate) fn scheduled(cluster: &Cluster, seconds: u32, permit: Permit) -> Self {
+    pub(crate) fn scheduled(
+        cluster: &Cluster,
+        seconds: u32,
+        permit: Permit,
+        client_key: Option<KeyHash>,
+    ) -> Self {
         Self::Scheduled(Box::new(Delay {
             seconds,
             permit,
+            client_key,
             limits: cluster.scheduler.limits(),
         }))
     }

@@ -28,7 +28,7 @@ fn denied(id: PacketId) -> Ack {
 
 pub(crate) fn user(password: &str) -> User {
     User {
-        password: PasswordHash::of(password.as_bytes(), [3; SALT_BYTES]).unwrap(),
+        password: Some(PasswordHash::of(password.as_bytes(), [3; SALT_BYTES]).unwrap()),
         scram: None,
         is_superuser: false,
         limits: magpie_access::Limits::default(),
@@ -168,7 +168,7 @@ async fn a_hash_of_mosquitto_is_renewed_at_the_first_login_and_ends_no_connectio
     let node = TestNode::start().await;
     let text = "$7$101$LaQyvPilsSHd8ZNf$0GkJK0nTKvSPF0gj8G3owp7G27KkipJfJR1ir55gkR0bkAz/aG9m36DKa68BoZ7s+EDosJvev1Ixfbs/f6fQBg==";
     let mut ann = user("another");
-    ann.password = PasswordHash::try_from(text.to_owned()).unwrap();
+    ann.password = Some(PasswordHash::try_from(text.to_owned()).unwrap());
     node.set_user("ann", ann).await;
     let wrong = refusal(&node, "x", Greeting::user("ann", "another")).await;
     assert_eq!(wrong, ReasonCode::BadUserNameOrPassword);
@@ -179,7 +179,7 @@ async fn a_hash_of_mosquitto_is_renewed_at_the_first_login_and_ends_no_connectio
         let policy = policy.borrow();
         policy
             .user("ann")
-            .is_some_and(|user| !user.password.is_foreign())
+            .is_some_and(|user| !user.password.as_ref().unwrap().is_foreign())
     })
     .await;
     phone.hears_nothing().await;

@@ -25,6 +25,7 @@ async fn only_an_accepted_connect_without_expiry_ends_the_session() {
         session_expiry_s: 0,
         will: None,
         owner: None,
+        replaces_foreign: false,
         user_sessions_max: None,
     };
     let attached = node.cluster.sessions.attach(attach).await.unwrap();

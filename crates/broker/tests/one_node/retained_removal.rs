@@ -73,6 +73,7 @@ async fn erasing_a_user_spares_the_data_of_others() {
         session_expiry_s: 60,
         will: None,
         owner: Some(Text::from_static("ben")),
+        replaces_foreign: false,
         user_sessions_max: None,
     };
     node.cluster.sessions.attach(attach).await.unwrap();

@@ -1,9 +1,11 @@
-//! `ctl ban`: the clients, users and addresses that may not connect.
+//! `ctl ban`: the clients, users, addresses and keys that may not connect.
 
+use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::bail;
+use anyhow::{Context as _, bail, ensure};
 use clap::{Args, Subcommand};
+use magpie_access::{BanTarget, KeyHash};
 use magpie_admin::api::bans::{Ban, NewBan};
 use magpie_admin_client::NodeHttp;
 use serde_json::json;
@@ -25,9 +27,8 @@ enum Command {
     ///
     /// First shows the clients that it disconnects, and asks for confirmation on a terminal.
     Add {
-        /// client:ID, user:NAME, address:IP or network:IP/BITS
-        #[arg(value_name = "TARGET")]
-        target: String,
+        #[command(flatten)]
+        target: Target,
         /// Duration, such as 30m, 1h or 7d; permanent by default
         #[arg(long = "for", value_name = "TIME", value_parser = humantime::parse_duration)]
         period: Option<Duration>,
@@ -44,9 +45,8 @@ enum Command {
     },
     /// Remove a ban
     Remove {
-        /// The target, as it was banned
-        #[arg(value_name = "TARGET")]
-        target: String,
+        #[command(flatten)]
+        target: Target,
     },
     /// List the bans
     List {
@@ -59,6 +59,47 @@ enum Command {
     },
 }
 
+/// The target of a ban, by its text or by a certificate.
+#[derive(Args, Debug)]
+#[group(skip)]
+struct Target {
+    /// client:ID, user:NAME, address:IP, network:IP/BITS or key:SHA256
+    #[arg(value_name = "TARGET", required_unless_present = "certificate")]
+    target: Option<String>,
+    /// Instead of TARGET, the public key of the client certificate in this PEM file
+    #[arg(long, value_name = "FILE", conflicts_with = "target")]
+    certificate: Option<PathBuf>,
+}
+
+impl Target {
+    fn text(&self) -> anyhow::Result<String> {
+        match &self.certificate {
+            Some(path) => Ok(BanTarget::Key(key_of(path)?).to_string()),
+            None => self
+                .target
+                .clone()
+                .context("give a TARGET or --certificate"),
+        }
+    }
+}
+
+/// The key of the only client certificate in a file, which may also have the certificates of CAs.
+fn key_of(path: &Path) -> anyhow::Result<KeyHash> {
+    let file = path.display();
+    let mut certificates = magpie_tls::certificates(path)?;
+    certificates.retain(|it| !magpie_tls::is_ca(it));
+    ensure!(
+        certificates.len() <= 1,
+        "{file} has several client certificates: give a file with one of them"
+    );
+    let certificate = certificates.first().with_context(|| {
+        format!("{file} has only certificates of CAs, and a ban of their keys would stop no client: give the client's certificate")
+    })?;
+    let details = magpie_tls::names(certificate).details;
+    let details = details.with_context(|| format!("{file} has a damaged certificate"))?;
+    Ok(KeyHash(details.key_sha256))
+}
+
 impl BanArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         match &self.command {
@@ -68,6 +109,7 @@ impl BanArgs {
                 reason,
                 care,
             } => {
+                let target = &target.text()?;
                 if !care.confirms(preview(node, target), json)? {
                     return Ok(());
                 }
@@ -84,6 +126,7 @@ impl BanArgs {
                 Ok(())
             }
             Command::Remove { target } => {
+                let target = &target.text()?;
                 if node.remove_ban(target).send_if_found()?.is_none() {
                     bail!("there is no ban of \"{target}\"");
                 }

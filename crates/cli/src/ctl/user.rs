@@ -1,4 +1,4 @@
-//! `ctl user`: the users that authenticate with a password. Passwords are typed or read from a file, never part of a command line.
+//! `ctl user`: the users that authenticate with a password, or hold the limits of a certificate. Passwords are typed or read from a file, never part of a command line.
 
 mod devices;
 mod import;
@@ -41,6 +41,9 @@ enum Command {
         /// Let the user authenticate with SCRAM-SHA-256 as well
         #[arg(long)]
         scram: bool,
+        /// Add a user that cannot log in, and only holds the limits for certificates with its name
+        #[arg(long, conflicts_with_all = ["superuser", "scram", "password_file"])]
+        no_password: bool,
         #[command(flatten)]
         password: PasswordArgs,
     },
@@ -154,13 +157,16 @@ impl UserArgs {
                 name,
                 superuser,
                 scram,
+                no_password,
                 password,
             } => {
                 if !json {
                     lockout::warn_before_adding_users(node);
                 }
+                let read = || password::read(password.password_file.as_deref());
                 let user = NewUser {
-                    password: Some(password::read(password.password_file.as_deref())?),
+                    password: (!no_password).then(read).transpose()?,
+                    no_password: *no_password,
                     superuser: *superuser,
                     scram: *scram,
                     ..NewUser::default()
@@ -234,9 +240,15 @@ impl UserArgs {
 /// A removal is never harmless: the password is lost, and offline clients need it too.
 fn preview_removal(node: &NodeHttp, name: &str) -> anyhow::Result<Preview> {
     let mut preview = Preview::from(node.preview_user_removal(name).read()?);
-    preview.text += &format!(
-        "No client can log in with the password of {name} after this. Sessions and ACL rules are kept.\n"
-    );
+    preview.text += &if node.user(name).read()?.no_password {
+        format!(
+            "Certificates with the name {name} can still connect, with the configured limits. To stop them, add a ban.\n"
+        )
+    } else {
+        format!(
+            "No client can log in with the password of {name} after this. Sessions and ACL rules are kept.\n"
+        )
+    };
     preview.is_harmless = false;
     Ok(preview)
 }
@@ -252,11 +264,18 @@ fn print(json: bool, as_json: serde_json::Value, text: &str) {
 fn list(node: &NodeHttp, limit: usize, after: Option<&str>, json: bool) -> anyhow::Result<()> {
     let users = Paged::<User>::read("users", limit, after, |page| node.users(&page))?;
     users.print(json, |users| {
-        let mut table = Table::new(&["NAME", "SUPERUSER", "SCRAM", "LIMITS"]);
+        let mut table = Table::new(&["NAME", "SUPERUSER", "SCRAM", "LIMITS", "PASSWORD"]);
         let yes = |is: bool| if is { "yes" } else { "-" };
         for user in users {
             let (superuser, scram) = (yes(user.superuser), yes(user.scram));
-            table.row([&user.name, &superuser, &scram, &limits::text(user.limits)]);
+            let limits = limits::text(user.limits);
+            table.row([
+                &user.name,
+                &superuser,
+                &scram,
+                &limits,
+                &yes(!user.no_password),
+            ]);
         }
         table
     });

@@ -240,6 +240,7 @@ impl Inspector {
                 session_expiry_s: 0,
                 will: None,
                 owner: session.owner,
+                replaces_foreign: false,
                 // No quota applies, because this session ends at once.
                 user_sessions_max: Some(0),
             };

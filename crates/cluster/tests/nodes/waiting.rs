@@ -211,6 +211,7 @@ impl Session {
             session_expiry_s: u32::MAX,
             will: None,
             owner: None,
+            replaces_foreign: false,
             user_sessions_max: None,
         };
         let attached = cluster.sessions.attach(attach).await.unwrap();

@@ -19,6 +19,9 @@ pub struct Attach {
     pub will: Option<Box<StoredWill>>,
     /// The client's authenticated user name. Other users then cannot attach to the session.
     pub owner: Option<Text>,
+    /// Whether the client id is reserved for `owner`, so that the attach ends any other user's
+    /// session. Before data format 8, this has no effect.
+    pub replaces_foreign: bool,
     /// This user's cluster-wide session limit; 0 means unlimited. `None` uses the configured limit.
     pub user_sessions_max: Option<u32>,
 }

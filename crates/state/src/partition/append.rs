@@ -196,6 +196,7 @@ impl PartitionState {
                 clean_start,
                 will,
                 owner,
+                replaces_foreign,
                 replaces,
             } => {
                 if let Some(expected) = replaces
@@ -215,6 +216,7 @@ impl PartitionState {
                     session_expiry_s,
                     will: will.as_deref(),
                     owner: owner.as_deref(),
+                    replaces_foreign,
                     will_owner: owner.as_ref().filter(|_| reports_positions),
                 };
                 match self.sessions.attach(&new, &self.limits, headroom, changed) {

@@ -284,7 +284,7 @@ impl MessageHandler<'_> {
         self.note_expiry(publish, Version::EXPIRY_ERASURE);
         let erasure = match publish.condition {
             Some(Condition::IndexFull) => return Err(Dropped::Rejected(Rejection::IndexFull)),
-            None | Some(Condition::Permitted(_)) => None,
+            None | Some(Condition::Permitted(..)) => None,
             Some(Condition::Verified(upto)) => self.check_amendment(at, upto, publish)?,
             Some(Condition::Scheduled(row)) if self.scheduled.remove(row, self.changed) => None,
             Some(Condition::Scheduled(row)) => {

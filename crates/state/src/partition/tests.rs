@@ -1,6 +1,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod amendments;
+mod certificates;
 mod cohorts;
 mod connections;
 mod deliveries;
@@ -276,6 +277,7 @@ impl Replica {
             session_expiry_s: 0,
             will: None,
             owner: None,
+            replaces_foreign: false,
             replaces: None,
         };
         match self.append(stream, seq, &[record]) {
@@ -324,6 +326,7 @@ impl Replica {
             session_expiry_s,
             will: will.map(Box::new),
             owner: owner.map(Text::from_static),
+            replaces_foreign: false,
             replaces: None,
         };
         let outcome = self.send(stream, &[record]);
@@ -413,5 +416,6 @@ fn will(payload: &'static [u8], delay_interval_s: u32) -> StoredWill {
         },
         publish_ms: 5,
         permit: None,
+        client_key: None,
     }
 }

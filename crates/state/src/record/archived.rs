@@ -10,7 +10,7 @@ use magpie_codec::{
 
 use super::publish::{
     DEDUP, DELETES, EDITS, EXPIRY, KEY, MORE, ORIGINAL, OWNER, PERMITTED, PROPERTIES,
-    PUBLISHED_MS_AT, QOS_MASK, RETAIN, SCHEDULED, SENDER, VERIFIED, WAS_SCHEDULED,
+    PUBLISHED_MS_AT, QOS_MASK, RETAIN, SCHEDULED, SENDER, VERIFIED, WAS_SCHEDULED, WITH_KEY,
     decode_properties, encode_properties, published_ms,
 };
 use crate::wire::{finish, put_bytes, read_bytes, read_client};
@@ -62,7 +62,10 @@ impl<'a> Archived<'a> {
                 8
             },
         )?;
-        rest.split_off(..usize::from(more & PERMITTED != 0))?;
+        if more & PERMITTED != 0 && *rest.split_off_first()? == WITH_KEY {
+            // The key, and then the permit.
+            rest.split_off(..32 + 1)?;
+        }
         let owner = if more & OWNER == 0 { &[] } else { text(rest)? };
         let sender = if flags & SENDER == 0 {
             owner

@@ -80,6 +80,7 @@ impl Record {
                 session_expiry_s,
                 will,
                 owner,
+                replaces_foreign,
                 replaces,
             } => {
                 out.put_u8(ATTACH);
@@ -89,6 +90,7 @@ impl Record {
                     will.is_some(),
                     owner.is_some(),
                     replaces.is_some(),
+                    *replaces_foreign,
                 ];
                 flags.put(out);
                 session_expiry_s.put(out);
@@ -181,13 +183,20 @@ impl Record {
 
 fn read_attach(buf: &mut Bytes) -> Decoded<Record> {
     let client = read_client(buf)?;
-    let [clean_start, has_will, has_owner, has_epoch] = read(buf, "attach flags")?;
+    let [
+        clean_start,
+        has_will,
+        has_owner,
+        has_epoch,
+        replaces_foreign,
+    ] = read(buf, "attach flags")?;
     Ok(Record::Attach {
         client,
         clean_start,
         session_expiry_s: read(buf, "session expiry")?,
         will: read_if(has_will, buf, "will")?,
         owner: read_if(has_owner, buf, "owner")?,
+        replaces_foreign,
         replaces: read_if(has_epoch, buf, "epoch")?,
     })
 }

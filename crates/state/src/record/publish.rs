@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use magpie_access::KeyHash;
 use magpie_codec::{
     Amendment, AmendmentKind, Message, MessageProperties, PacketId, PayloadFormat, QoS, Text,
 };
@@ -11,8 +12,9 @@ use magpie_codec::{
 use super::encoding::PUBLISH;
 use super::{Permit, PublishKey};
 use crate::wire::{
-    Decoded, Wire, put_bytes, put_text, read, read_bytes, read_client, read_epoch, read_flags,
-    read_packet_id, read_position, read_text, read_topic, read_u8, read_u32, read_u64,
+    Decoded, Wire, put_bytes, put_some, put_text, read, read_bytes, read_client, read_epoch,
+    read_flags, read_if, read_packet_id, read_position, read_text, read_topic, read_u8, read_u32,
+    read_u64,
 };
 use crate::{ClientId, DecodeError, Epoch, Position};
 
@@ -55,7 +57,10 @@ pub enum Condition {
     Scheduled(Position),
     /// This is a will, whose client must still have the permission. `apply` cannot know that, so
     /// the leader that sends it from the outbox checks and removes this. Since data format 7.
-    Permitted(Permit),
+    ///
+    /// From format 8 on, it has the key of the client's certificate, which may be banned by then.
+    /// A scheduled message keeps that key in this way too, while it waits.
+    Permitted(Permit, Option<KeyHash>),
     /// The leader has [found](crate::partition::Append::refuse_queueable) no memory to queue this
     /// message. It is rejected, unless it repeats one that is stored. Since data format 8.
     IndexFull,
@@ -137,6 +142,8 @@ pub(super) const SCHEDULED: u8 = 0b0001_0000;
 pub(super) const PERMITTED: u8 = 0b0010_0000;
 /// This one is followed by nothing.
 const INDEX_FULL: u8 = 0b0100_0000;
+/// This is no flag, but a byte that no [`Permit`] has. It and a [`KeyHash`] may precede the permit.
+pub(super) const WITH_KEY: u8 = 0x80;
 
 /// The flags of the properties that precede all others, so that they can be read without decoding. The last two are from data format 5.
 pub(super) const EXPIRY: u8 = 0b0000_0010;
@@ -218,6 +225,15 @@ impl Publish {
         self.message.sender.as_ref().or(self.owner.as_ref())
     }
 
+    /// The key of its client's certificate, if this is a will or a scheduled message that has one.
+    #[must_use]
+    pub const fn client_key(&self) -> Option<KeyHash> {
+        match self.condition {
+            Some(Condition::Permitted(_, key)) => key,
+            _ => None,
+        }
+    }
+
     /// Whether it is the verified delete of another message.
     pub(crate) fn is_delete(&self) -> bool {
         let kind = self.message.amendment().map(|it| it.kind);
@@ -286,7 +302,7 @@ impl Publish {
         let condition = match more & (VERIFIED | SCHEDULED | PERMITTED | INDEX_FULL) {
             0 => None,
             INDEX_FULL => Some(Condition::IndexFull),
-            PERMITTED => Some(Condition::Permitted(read(buf, "permit")?)),
+            PERMITTED => Some(read_permitted(buf)?),
             VERIFIED => Some(Condition::Verified(read_position(buf)?)),
             _ => Some(Condition::Scheduled(read_position(buf)?)),
         };
@@ -326,6 +342,13 @@ impl Publish {
             message,
         })
     }
+}
+
+fn read_permitted(buf: &mut Bytes) -> Result<Condition, DecodeError> {
+    let has_key = buf.first() == Some(&WITH_KEY);
+    let marked: Option<(u8, KeyHash)> = read_if(has_key, buf, "client key")?;
+    let client_key = marked.map(|(_, key)| key);
+    Ok(Condition::Permitted(read(buf, "permit")?, client_key))
 }
 
 /// Like [`Publish::encode`], but from borrowed parts. The publish path calls it for every message.
@@ -389,7 +412,7 @@ fn put_publish(head: &PublishHead<'_>, message: &Message, out: &mut impl BufMut)
                     SCHEDULED,
                 )
                 | flag(
-                    matches!(condition, Some(Condition::Permitted(_))),
+                    matches!(condition, Some(Condition::Permitted(..))),
                     PERMITTED,
                 )
                 | flag(matches!(condition, Some(Condition::IndexFull)), INDEX_FULL),
@@ -403,7 +426,10 @@ fn put_publish(head: &PublishHead<'_>, message: &Message, out: &mut impl BufMut)
     }
     match condition {
         Some(Condition::Verified(at) | Condition::Scheduled(at)) => out.put_u64_le(at.0),
-        Some(Condition::Permitted(permit)) => permit.put(out),
+        Some(Condition::Permitted(permit, client_key)) => {
+            put_some(out, client_key.map(|key| (WITH_KEY, key)).as_ref());
+            permit.put(out);
+        }
         Some(Condition::IndexFull) | None => {}
     }
     if let Some(owner) = owner {

@@ -143,6 +143,7 @@ fn records_survive_a_round_trip_and_no_prefix_is_taken_for_one() {
         session_expiry_s: 3600,
         will,
         owner: None,
+        replaces_foreign: false,
         replaces: None,
     };
     round_trip(&attach(None));
@@ -159,6 +160,7 @@ fn records_survive_a_round_trip_and_no_prefix_is_taken_for_one() {
         will,
         publish_ms: 17,
         permit: None,
+        client_key: None,
     }))));
 }
 

@@ -16,8 +16,9 @@ impl Record {
     pub fn version(&self) -> Version {
         match self {
             Self::Publish(publish) => publish.head().version(&publish.message),
-            Self::Attach { client: _, clean_start: _, session_expiry_s: _, will, owner: _, replaces } => {
+            Self::Attach { client: _, clean_start: _, session_expiry_s: _, will, owner: _, replaces_foreign, replaces } => {
                 Version::newest_of(will.as_deref(), of_will).max(Version::CONDITIONAL_ATTACH.when(replaces.is_some()))
+                    .max(Version::SESSION_REPLACEMENT.when(*replaces_foreign))
             }
             Self::Detach { client: _, epoch: _, close_kind: CloseKind::Unclean | CloseKind::Clean | CloseKind::Unused, session_expiry_s: _, last } => {
                 Version::newest_of(last, |last| of_progress(last))
@@ -100,13 +101,14 @@ impl PublishHead<'_> {
 const fn of_condition(condition: Condition) -> Version {
     match condition {
         Condition::Verified(_) | Condition::Scheduled(_) => Version::CONDITIONAL_PUBLISH,
-        Condition::Permitted(_) => Version::WILL_PERMITS,
+        Condition::Permitted(_, None) => Version::WILL_PERMITS,
+        Condition::Permitted(_, Some(_)) => Version::KEY_BANS,
         Condition::IndexFull => Version::MEMORY_CEILING,
     }
 }
 
-const fn of_will(StoredWill { will: _, publish_ms: _, permit }: &StoredWill) -> Version {
-    Version::WILL_PERMITS.when(permit.is_some())
+fn of_will(StoredWill { will: _, publish_ms: _, permit, client_key }: &StoredWill) -> Version {
+    Version::WILL_PERMITS.when(permit.is_some()).max(Version::KEY_BANS.when(client_key.is_some()))
 }
 
 fn of_subscription(StoredSubscription { filter: _, options, id: _, since: _, basis }: &StoredSubscription) -> Version {

@@ -1,6 +1,7 @@
 //! A Will Message, as it is stored with its connection.
 
 use bytes::{BufMut, Bytes};
+use magpie_access::KeyHash;
 use magpie_codec::Will;
 
 use super::Permit;
@@ -20,6 +21,9 @@ pub struct StoredWill {
     /// Decides how the permission is checked again when the will is due. Without it, the will is
     /// published in any case. Since data format 7.
     pub permit: Option<Permit>,
+    /// The key of the client's certificate. A will with a permit is checked against its bans too.
+    /// Since data format 8.
+    pub client_key: Option<KeyHash>,
 }
 
 impl Wire for StoredWill {
@@ -37,7 +41,8 @@ impl Wire for StoredWill {
         out.put_u8(
             u8::from(*retain)
                 | u8::from(properties.is_some()) << 1
-                | u8::from(self.permit.is_some()) << 2,
+                | u8::from(self.permit.is_some()) << 2
+                | u8::from(self.client_key.is_some()) << 4,
         );
         out.put_u32_le(*delay_interval_s);
         put_text(out, topic.as_str());
@@ -46,12 +51,13 @@ impl Wire for StoredWill {
         }
         put_bytes(out, payload);
         put_some(out, self.permit.as_ref());
+        put_some(out, self.client_key.as_ref());
     }
 
     fn read(buf: &mut Bytes, _: &'static str) -> Decoded<Self> {
         let publish_ms = read_u64(buf, "publish time")?;
         let qos = read(buf, "will QoS")?;
-        let flags = read_flags(buf, "will flags", 1 | 2 | 4)?;
+        let flags = read_flags(buf, "will flags", 1 | 2 | 4 | 16)?;
         let delay_interval_s = read_u32(buf, "will delay")?;
         let topic = read_topic(buf, "will topic")?;
         let properties = match flags & 2 {
@@ -69,6 +75,7 @@ impl Wire for StoredWill {
             },
             publish_ms,
             permit: read_if(flags & 4 != 0, buf, "will permit")?,
+            client_key: read_if(flags & 16 != 0, buf, "client key")?,
         })
     }
 }

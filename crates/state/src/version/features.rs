@@ -232,4 +232,10 @@ impl Version {
     pub const BACKUP_TIME_CORRECTIONS: Self = Self(8);
     /// Nodes offer a budget of memory, and partitions refuse growth beyond their share of it.
     pub const MEMORY_CEILING: Self = Self(8);
+    /// A public key can be banned, and wills and scheduled messages record their client's key.
+    pub const KEY_BANS: Self = Self(8);
+    /// A user can exist without a password.
+    pub const PASSWORDLESS_USERS: Self = Self(8);
+    /// An attach can replace the session of another user.
+    pub const SESSION_REPLACEMENT: Self = Self(8);
 }

@@ -130,6 +130,7 @@ fn records() -> Vec<Record> {
         },
         publish_ms: 17,
         permit: None,
+        client_key: None,
     };
     let attach = |is_rich: bool| Record::Attach {
         client: phone(),
@@ -137,6 +138,7 @@ fn records() -> Vec<Record> {
         session_expiry_s: 3600,
         will: is_rich.then(|| Box::new(will.clone())),
         owner: is_rich.then(|| Text::from_static("ann")),
+        replaces_foreign: false,
         replaces: None,
     };
     let detach = |close_kind, is_rich: bool| Record::Detach {

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use bytes::{BufMut, Bytes};
+use magpie_access::KeyHash;
 use magpie_codec::{PacketId, QoS, Text, TopicFilter, TopicName};
 
 use super::{
@@ -19,6 +20,7 @@ layout! { struct ClientId(Text) }
 layout! { struct ClusterId(u128) }
 layout! { struct Epoch(u64) }
 layout! { struct JoinId(Position) }
+layout! { struct KeyHash([u8; 32]) }
 layout! { struct NodeId(u64) }
 layout! { struct PartitionId(u16) }
 layout! { struct Position(u64) }

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use magpie_access::{
-    Change, HashMemory, Limits, Snapshot, USERS_MAX, User, UserIs, Who, check_name,
+    Change, HashMemory, Limits, PasswordHash, ScramVerifier, Snapshot, USERS_MAX, User, UserIs,
+    Who, check_name,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -13,7 +14,7 @@ use super::document::{HIDDEN, exported, missing_secret, parse, within};
 use super::forbidden::Forbidden;
 use super::plan::{Plan, Step};
 use super::{Difference, Section};
-use crate::api::users::{check_limits, hashed};
+use crate::api::users::{check_limits, check_passwordless, hashed};
 use crate::error::ApiError;
 use crate::state::SharedState;
 
@@ -25,9 +26,12 @@ const SERVICE_USERS_MAX: usize = 1000;
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct DeclaredUser {
-    /// 1 to 1024 bytes.
+    /// 1 to 1024 bytes. Either this or `no_password` is required.
     #[cfg_attr(test, schemars(extend("format" = "password")))]
-    password: String,
+    password: Option<String>,
+    /// Whether the user has no password, and only holds the limits for certificates with its name.
+    #[serde(default)]
+    no_password: bool,
     /// Whether the user bypasses the ACL rules.
     #[serde(default)]
     superuser: bool,
@@ -88,15 +92,7 @@ async fn compare_one(plan: &mut Plan<'_>, name: &str, entry: &Value) -> Result<(
     let declared: DeclaredUser = parse(entry)?;
     check_limits(declared.limits).map_err(|error| within("limits", error))?;
     let known = plan.policy.user(name);
-    // A new salt would close the user's connections.
-    let (password, scram) = match known {
-        Some(known) if has_credentials(plan.state, known, &declared).await? => (
-            known.password.clone(),
-            known.scram.clone().filter(|_| declared.scram),
-        ),
-        _ if declared.password == HIDDEN => return Err(missing_secret().field("password")),
-        _ => hashed(plan.state, declared.password, declared.scram).await?,
-    };
+    let (password, scram) = credentials(plan.state, known, &declared).await?;
     let user = User {
         password,
         scram,
@@ -121,19 +117,49 @@ async fn compare_one(plan: &mut Plan<'_>, name: &str, entry: &Value) -> Result<(
     Ok(())
 }
 
-async fn has_credentials(
+/// The password hash and the SCRAM keys that the user is to have.
+async fn credentials(
+    state: &SharedState,
+    known: Option<&User>,
+    declared: &DeclaredUser,
+) -> Result<(Option<PasswordHash>, Option<ScramVerifier>), ApiError> {
+    if declared.no_password {
+        check_passwordless(
+            declared.password.is_some(),
+            declared.superuser,
+            declared.scram,
+        )?;
+        return Ok((None, None));
+    }
+    let Some(password) = declared.password.clone() else {
+        return Err(ApiError::bad_request(&"missing field `password`"));
+    };
+    // A new salt would close the user's connections.
+    if let Some(known) = known
+        && (known.scram.is_some() || !declared.scram)
+        && has_password(state, known, password.clone()).await?
+    {
+        let scram = known.scram.clone().filter(|_| declared.scram);
+        return Ok((known.password.clone(), scram));
+    }
+    if password == HIDDEN {
+        return Err(missing_secret().field("password"));
+    }
+    let (hash, scram) = hashed(state, password, declared.scram).await?;
+    Ok((Some(hash), scram))
+}
+
+async fn has_password(
     state: &SharedState,
     known: &User,
-    declared: &DeclaredUser,
+    password: String,
 ) -> Result<bool, ApiError> {
-    if declared.scram && known.scram.is_none() {
+    let Some(hash) = known.password.clone() else {
         return Ok(false);
-    }
-    if declared.password == HIDDEN {
+    };
+    if password == HIDDEN {
         return Ok(true);
     }
-    let hash = known.password.clone();
-    let password = declared.password.clone();
     let _seat = state.hashing.acquire().await;
     let verify = move || hash.verify(password.as_bytes(), &mut HashMemory::default());
     let verified = magpie_task::spawn_blocking(verify).await;
@@ -158,7 +184,8 @@ async fn select(
 
 fn entry_of(user: &User) -> Value {
     json!({
-        "password": user.password.as_str(),
+        "password": user.password.as_ref().map(PasswordHash::as_str),
+        "no_password": user.password.is_none(),
         "superuser": user.is_superuser,
         "scram": user.scram.is_some(),
         "limits": user.limits,

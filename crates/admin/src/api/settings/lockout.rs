@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 
 use magpie_broker::Census;
-use magpie_cluster::Cluster;
+use magpie_cluster::{Cluster, SettingValues};
 use serde::{Deserialize, Serialize};
 
 use super::Changed;
 use crate::error::ApiError;
 use crate::peer_query::{self, PeerQuery};
 use crate::state::State;
+
+const BIND: &str = "auth.bind_client_ids";
+const CERTIFICATE_ID: &str = "auth.certificate_client_id";
 
 /// Counts the clients of one node.
 #[derive(Serialize, Deserialize)]
@@ -38,13 +41,33 @@ impl PeerQuery for CensusQuery {
     }
 }
 
-/// Describes the clients that a change locks out, if there may be any.
-pub(super) async fn of(cluster: &Cluster, change: &Changed) -> Option<String> {
+/// Describes the clients that a change locks out, if there may be any. `after` has all settings,
+/// as they are with the change.
+pub(super) async fn of(
+    cluster: &Cluster,
+    change: &Changed,
+    after: &SettingValues,
+) -> Option<String> {
     let Changed { name, from, to, .. } = change;
     let limit = to.as_u64().map_or(0, |it| it as usize);
     let is_lowered = to.as_u64() < from.as_u64();
+    let is_on = |setting: &str| after.get(setting).is_some_and(|it| *it == true);
     let describe: fn(&[Counts], usize) -> Option<String> = match name.as_str() {
-        "auth.bind_client_ids" if *to == true => unbound,
+        BIND if is_on(BIND) && is_on(CERTIFICATE_ID) => |nodes, _| {
+            refused(
+                nodes,
+                |it| it.unbound.saturating_sub(it.unbound_certified),
+                "USER-DEVICE",
+            )
+        },
+        BIND if is_on(BIND) => |nodes, _| refused(nodes, |it| it.unbound, "USER-DEVICE"),
+        CERTIFICATE_ID if is_on(CERTIFICATE_ID) => {
+            |nodes, _| refused(nodes, |it| it.misnamed, "the names in their certificates")
+        }
+        // The clients with certificates lose their exemption.
+        CERTIFICATE_ID if is_on(BIND) => {
+            |nodes, _| refused(nodes, |it| it.unbound_certified, "USER-DEVICE")
+        }
         "cluster.sessions_max" if is_lowered => beyond_sessions_max,
         // Here, 0 means no limit.
         "cluster.user_sessions_max" if limit > 0 && (is_lowered || *from == 0) => beyond_user_max,
@@ -63,12 +86,13 @@ pub(super) async fn of(cluster: &Cluster, change: &Changed) -> Option<String> {
     (!parts.is_empty()).then(|| format!("{name} = {to} {}", parts.join(". It also ")))
 }
 
-fn unbound(nodes: &[Counts], _: usize) -> Option<String> {
+/// Describes the clients that `count` selects, whose client ids lack the `required` form.
+fn refused(nodes: &[Counts], count: fn(&Census) -> usize, required: &str) -> Option<String> {
     let connected: usize = nodes.iter().map(|it| it.clients.connected).sum();
-    let unbound: usize = nodes.iter().map(|it| it.clients.unbound).sum();
-    (unbound > 0).then(|| {
+    let refused: usize = nodes.iter().map(|it| count(&it.clients)).sum();
+    (refused > 0).then(|| {
         format!(
-            "locks out {unbound} of {connected} connected clients when they reconnect, because their client ids are not USER-DEVICE"
+            "locks out {refused} of {connected} connected clients when they reconnect, because their client ids are not {required}"
         )
     })
 }

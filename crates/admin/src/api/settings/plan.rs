@@ -56,7 +56,7 @@ impl Plan {
             };
             if change.from != change.to {
                 change.risk = risk(cluster, catalog, &change).await?;
-                change.lockout = lockout::of(cluster, &change).await;
+                change.lockout = lockout::of(cluster, &change, &after).await;
                 warnings.extend(change.lockout.clone());
             } else if change.from_source == change.source {
                 continue;

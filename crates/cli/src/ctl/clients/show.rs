@@ -1,6 +1,8 @@
 //! `ctl clients show`.
 
-use magpie_admin::api::clients::Params;
+use std::time::{Duration, UNIX_EPOCH};
+
+use magpie_admin::api::clients::{Certificate, Params};
 use magpie_admin::api::subscriptions::Subscription;
 use magpie_admin::api::target::Nodes;
 use magpie_admin_client::NodeHttp;
@@ -45,7 +47,12 @@ pub(super) fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<
         return Ok(());
     }
     match (connected, &missing[..]) {
-        (Some(_), _) => print!("{}", table(&page.clients)),
+        (Some(connected), _) => {
+            print!("{}", table(&page.clients));
+            if let Some(certificate) = &connected.certificate {
+                print!("\n{}", certificate_table(certificate));
+            }
+        }
         (None, []) if is_gone => println!("client {client} is offline"),
         (None, []) => {
             println!("client {client} is offline; `ctl sessions show` shows its queue");
@@ -79,4 +86,14 @@ pub(super) fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<
         connections::print(ended);
     }
     Ok(())
+}
+
+fn certificate_table(certificate: &Certificate) -> Table {
+    let expires = UNIX_EPOCH + Duration::from_millis(certificate.expires_ms);
+    let expires = humantime::format_rfc3339_seconds(expires);
+    // This is the form in which `ctl ban add` takes it.
+    let key = format!("key:{}", certificate.key_sha256);
+    let mut table = Table::new(&["ISSUER", "SERIAL", "EXPIRES", "KEY"]);
+    table.row([&certificate.issuer, &certificate.serial, &expires, &key]);
+    table
 }

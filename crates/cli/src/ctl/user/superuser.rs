@@ -1,6 +1,6 @@
 //! Previews `ctl user superuser`: the ACL rules may forbid the stored subscriptions of a former superuser.
 
-use anyhow::anyhow;
+use anyhow::{anyhow, ensure};
 use magpie_admin::api::configuration::{HIDDEN, Params};
 use magpie_admin_client::NodeHttp;
 use magpie_audit::escape;
@@ -11,7 +11,8 @@ use crate::ctl::preview::Preview;
 /// Asks for the risk that the same change would have in `ctl apply`.
 pub(super) fn preview(node: &NodeHttp, name: &str, superuser: bool) -> anyhow::Result<Preview> {
     // A missing user would be reported as a missing password.
-    node.user(name).send()?;
+    let user = node.user(name).read()?;
+    ensure!(!user.no_password, magpie_access::Error::NeedsPassword);
     let file = json!({ "users": { name: { "password": HIDDEN, "superuser": superuser } } });
     let call = node.preview_configuration(&Params::default());
     let outcome = call.submit(&file.to_string()).map_err(|(error, _)| error)?;

@@ -19,6 +19,7 @@ pub(crate) fn attach(id: &str, session_expiry_s: u32) -> Attach {
         session_expiry_s,
         will: None,
         owner: None,
+        replaces_foreign: false,
         user_sessions_max: None,
     }
 }
@@ -38,6 +39,7 @@ pub(crate) fn with_will(attach: Attach, topic: &str, delay_interval_s: u32) -> A
             will,
             publish_ms: 1,
             permit: None,
+            client_key: None,
         })),
         ..attach
     }

@@ -101,7 +101,7 @@ fn records(batch: &OutboxBatch) -> impl Iterator<Item = Record> + use<> {
 
 const fn permit_of(publish: &Publish) -> Option<Permit> {
     match publish.condition {
-        Some(Condition::Permitted(permit)) => Some(permit),
+        Some(Condition::Permitted(permit, _)) => Some(permit),
         _ => None,
     }
 }
@@ -128,7 +128,7 @@ mod tests {
             key: None,
             owner: None,
             original: None,
-            condition: Some(Condition::Permitted(Permit::Client)),
+            condition: Some(Condition::Permitted(Permit::Client, None)),
             message: Arc::new(Message {
                 topic: TopicName::from_static("will"),
                 payload: "gone".into(),

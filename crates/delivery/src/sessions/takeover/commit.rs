@@ -99,6 +99,7 @@ impl Takeover {
             session_expiry_s,
             will,
             owner,
+            replaces_foreign,
             user_sessions_max: _,
         } = attach;
         let stream = self.stream_of(&client);
@@ -108,6 +109,8 @@ impl Takeover {
             session_expiry_s,
             will,
             owner,
+            replaces_foreign: replaces_foreign
+                && self.inner.control.allows(Version::SESSION_REPLACEMENT),
             replaces,
         };
         let records: Vec<_> = std::iter::once(record).chain(notes).collect();

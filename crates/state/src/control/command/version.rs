@@ -59,6 +59,9 @@ impl Requirement {
     const API_KEYS: Self = Self::new(Version::API_KEYS, None, "API keys need data format {}: upgrade all nodes, then run `magpie ctl upgrade`");
     const BACKUP_SCOPE: Self = Self::new(Version::BACKUP_SCOPE, Some("scope"), "the scope backup needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const USER_LIMITS: Self = Self::new(Version::USER_LIMITS, None, "limits of a user need data format {}: see magpie ctl upgrade");
+    const PASSWORDLESS_USERS: Self =
+        Self::new(Version::PASSWORDLESS_USERS, Some("no_password"), "a user without a password needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    const KEY_BANS: Self = Self::new(Version::KEY_BANS, Some("target"), "a ban of a key needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const REHASH: Self = Self::new(Version::REHASH, None, "replacing an imported hash needs data format {}");
     const RULE_LISTS: Self = Self::new(Version::ACL_RULE_LISTS, None, "several rules at once need data format {}: run magpie ctl upgrade, and add them again");
     const HISTORY_ACTION: Self =
@@ -135,7 +138,8 @@ fn of_access(change: &Change) -> Vec<Requirement> {
     match change {
         Change::SetUser { name: _, user: User { password, scram: _, is_superuser: _, limits, is_managed }, expect: _ } => {
             let limits = (!limits.are_usual()).then(|| of_limits(limits));
-            limits.into_iter().chain([Requirement::of_hash(password)]).chain(is_managed.then_some(Requirement::CONFIGURATION)).collect()
+            let password = password.as_ref().map_or(Requirement::PASSWORDLESS_USERS, Requirement::of_hash);
+            limits.into_iter().chain([password]).chain(is_managed.then_some(Requirement::CONFIGURATION)).collect()
         }
         Change::SetPassword { name: _, password, scram: _ } => vec![Requirement::of_hash(password)],
         Change::RenewPassword { name: _, was, password } => vec![Requirement::REHASH, Requirement::of_hash(was), Requirement::of_hash(password)],
@@ -148,6 +152,7 @@ fn of_access(change: &Change) -> Vec<Requirement> {
         Change::RemoveApiKey { name: _ } => vec![Requirement::API_KEYS],
         Change::AddBan { target, ban: _, now_ms: _ } | Change::RemoveBan { target, now_ms: _ } => match target {
             BanTarget::Client(_) | BanTarget::User(_) | BanTarget::Address(_) | BanTarget::Network(_) => Vec::new(),
+            BanTarget::Key(_) => vec![Requirement::KEY_BANS],
         },
         Change::SetSuperuser { name: _, is_superuser: _ } | Change::RemoveUser { name: _ } | Change::RemoveRule { id: _ } => Vec::new(),
     }

@@ -53,6 +53,7 @@ pub(in super::super) struct NewConnection<'a> {
     pub(in super::super) session_expiry_s: u32,
     pub(in super::super) will: Option<&'a StoredWill>,
     pub(in super::super) owner: Option<&'a str>,
+    pub(in super::super) replaces_foreign: bool,
     /// The owner again, if the data format stores it with a Will Message.
     pub(in super::super) will_owner: Option<&'a Text>,
 }
@@ -73,16 +74,18 @@ impl Sessions {
     ) -> Result<AttachOutcome, AttachError> {
         let known = self.table.find(&new.client.0);
         let owner = known.and_then(|number| self.table.at(number).owner.as_deref());
-        if owner.is_some() && owner != new.owner {
+        let is_foreign = owner != new.owner;
+        if is_foreign && owner.is_some() && !new.replaces_foreign {
             // Even with Clean Start, a user must not end another user's session.
             return Err(AttachError::Foreign);
         }
         let superseded = known
             .and_then(|number| self.table.at(number).attached())
             .map(|(epoch, holder)| answer::Superseded { epoch, holder });
+        // The rightful owner inherits nothing: neither subscriptions nor queued messages.
+        let starts_clean = new.clean_start || (is_foreign && new.replaces_foreign);
         // [MQTT-3.1.2-5], [MQTT-3.1.2-4 v3.1.1]: resume a stored session. One with an expiry of 0 ends with the superseded connection.
-        let resumed =
-            known.filter(|number| !new.clean_start && self.table.at(*number).expiry_s > 0);
+        let resumed = known.filter(|number| !starts_clean && self.table.at(*number).expiry_s > 0);
         let needs_slot = resumed.is_none() && new.session_expiry_s > 0;
         let frees_slot = known.is_some_and(|number| self.table.at(number).is_persistent);
         let usage = || {
@@ -528,7 +531,9 @@ fn encode_will(new: &NewConnection<'_>, stored: &StoredWill, version: Version) -
             sender: sender.cloned(),
         }),
         original: None,
-        condition: stored.permit.map(Condition::Permitted),
+        condition: stored
+            .permit
+            .map(|permit| Condition::Permitted(permit, stored.client_key)),
     };
     let mut record = BytesMut::new();
     publish.encode(&mut record);

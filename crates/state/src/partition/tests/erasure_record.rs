@@ -113,6 +113,7 @@ fn later_erasures_remove_retained_messages_and_sessions_from_an_older_state() {
                 session_expiry_s: 60,
                 will,
                 owner,
+                replaces_foreign: false,
                 replaces: None,
             }],
         );

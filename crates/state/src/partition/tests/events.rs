@@ -355,6 +355,7 @@ fn a_session_that_is_deleted_or_replaced_by_a_refused_connect_has_ended() {
         session_expiry_s: 0,
         will: None,
         owner: None,
+        replaces_foreign: false,
         replaces: None,
     };
     let deleted = Record::MarkDeleted {

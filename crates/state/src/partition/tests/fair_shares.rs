@@ -66,6 +66,7 @@ fn session(user: &'static str, id: &str) -> Record {
         session_expiry_s: 60,
         will: None,
         owner: (!user.is_empty()).then(|| Text::from_static(user)),
+        replaces_foreign: false,
         replaces: None,
     }
 }

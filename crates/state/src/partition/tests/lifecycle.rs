@@ -145,6 +145,7 @@ fn many_sessions_expire_over_several_ticks() {
             session_expiry_s: 1,
             will: None,
             owner: None,
+            replaces_foreign: false,
             replaces: None,
         };
         attach.encode(&mut records);

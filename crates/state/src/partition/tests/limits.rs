@@ -19,6 +19,7 @@ fn attach(id: &'static str, clean_start: bool, session_expiry_s: u32) -> Record 
         session_expiry_s,
         will: None,
         owner: None,
+        replaces_foreign: false,
         replaces: None,
     }
 }
@@ -491,6 +492,7 @@ fn many(count: usize) -> (PartitionState, u64) {
                 session_expiry_s: 3600,
                 will: Some(Box::new(will(b"gone", 0))),
                 owner: None,
+                replaces_foreign: false,
                 replaces: None,
             };
             attach.encode(&mut records);

@@ -57,6 +57,7 @@ fn attach(user: &'static str, id: &str, session_expiry_s: u32, will_bytes: usize
         },
         publish_ms: 0,
         permit: None,
+        client_key: None,
     };
     Record::Attach {
         client: ClientId(id.try_into().unwrap()),
@@ -64,6 +65,7 @@ fn attach(user: &'static str, id: &str, session_expiry_s: u32, will_bytes: usize
         session_expiry_s,
         will: (will_bytes > 0).then(|| Box::new(will)),
         owner: Some(Text::from_static(user)),
+        replaces_foreign: false,
         replaces: None,
     }
 }

@@ -247,6 +247,7 @@ impl Pair {
             },
             publish_ms: 1,
             permit: None,
+            client_key: None,
         });
         let attached =
             self.real

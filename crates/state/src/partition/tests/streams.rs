@@ -195,6 +195,7 @@ fn two_attaches_in_one_batch_have_different_epochs() {
         session_expiry_s: 0,
         will: None,
         owner: None,
+        replaces_foreign: false,
         replaces: None,
     };
     let AppendAnswer::Accepted(outcome) = replica.append(A1, 1, &[attach.clone(), attach]) else {

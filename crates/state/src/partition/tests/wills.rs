@@ -77,7 +77,7 @@ fn a_will_takes_its_permit_into_the_outbox() {
     let mut records = replica.state.outbox().iter().next().unwrap().records;
     assert_eq!(Archived::of_record(&records).unwrap().topic, b"gone");
     let condition = Publish::decode(&mut records).unwrap().condition;
-    assert_eq!(condition, Some(Condition::Permitted(Permit::Member)));
+    assert_eq!(condition, Some(Condition::Permitted(Permit::Member, None)));
 }
 
 #[test]
@@ -297,6 +297,7 @@ fn an_attach_that_expects_another_connection_changes_nothing() {
         session_expiry_s: 60,
         will: Some(Box::new(will(b"new", 0))),
         owner: None,
+        replaces_foreign: false,
         replaces: Some(epoch),
     };
     for stale in [Epoch::default(), Epoch(first.epoch.0 - 1)] {

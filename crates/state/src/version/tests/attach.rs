@@ -10,6 +10,7 @@ fn a_conditional_attach_keeps_its_encoding() {
         session_expiry_s: 60,
         will: None,
         owner: None,
+        replaces_foreign: false,
         replaces: Some(Epoch(7)),
     };
     let mut bytes = of_record(&record);

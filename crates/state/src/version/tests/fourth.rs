@@ -140,6 +140,7 @@ fn state() -> PartitionState {
             session_expiry_s: 60,
             will: None,
             owner: None,
+            replaces_foreign: false,
             replaces: None,
         },
         subscribe(QoS::AtLeastOnce, 1),
