@@ -11,6 +11,7 @@ use magpie_node::config::{Layers, NodeConfig};
 use magpie_node::{Error, Handle, Metrics, Node, Status, Stop};
 use tokio::sync::oneshot;
 
+use crate::certificates;
 use crate::network;
 use crate::os::disk::Disk;
 use crate::os::{Process, lock, threads};
@@ -96,6 +97,10 @@ impl Machine {
         let hold = settings.entry("cluster.log_hold".into());
         hold.or_insert_with(|| "0s".into());
         settings.extend(fixed.map(|(key, value)| (key.to_owned(), value)));
+        if plan.has_certificates() {
+            settings
+                .extend(certificates::settings(dir).map(|(key, value)| (key.to_owned(), value)));
+        }
         if index == plan.nodes {
             // A node that joins gets these from its cluster.
             settings

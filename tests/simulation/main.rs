@@ -11,6 +11,7 @@ mod libtest;
 #[cfg(all(target_os = "linux", target_env = "gnu", debug_assertions))]
 #[path = "."]
 mod supported {
+    pub(crate) mod certificates;
     pub(crate) mod check;
     pub(crate) mod child;
     pub(crate) mod coverage;

@@ -41,6 +41,8 @@ pub(crate) const EXPIRE_WITHIN: &str = "history.expire_within";
 pub(crate) const QUEUE_LIMIT: &str = "cluster.session_bytes_max";
 /// A plan with this setting has links that are too long for the default, which is half as much.
 pub(crate) const PAUSE_MAX: (&str, &str) = ("cluster.pause_max", "1s");
+/// The setting for [`Fault::Fleet`].
+pub(crate) const CERTIFICATE_IDS: &str = "auth.certificate_client_id";
 /// The settings for [`Fault::Greed`]. The plan's devices need less than a third of each limit.
 pub(crate) const SMALL_LIMITS: [(&str, &str); 6] = [
     ("partitions", "1"),
@@ -230,6 +232,11 @@ impl Plan {
 
     pub(crate) fn has_chats(&self) -> bool {
         self.settings.contains_key("cluster.chats")
+    }
+
+    /// Whether the nodes have a listener with client certificates.
+    pub(crate) fn has_certificates(&self) -> bool {
+        self.settings.contains_key(CERTIFICATE_IDS)
     }
 
     pub(crate) fn pushes_to_members(&self, topic: &str) -> bool {

@@ -17,6 +17,7 @@ pub(crate) mod deletions;
 pub(crate) mod device;
 mod dumps;
 pub(crate) mod faults;
+mod fleet;
 mod greed;
 mod hoarder;
 pub(crate) mod import;

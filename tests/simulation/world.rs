@@ -10,6 +10,7 @@ use magpie_node::Metrics;
 use tokio::sync::{Mutex, Notify, RwLock};
 use tokio::time::{sleep, timeout};
 
+use crate::certificates::Ca;
 use crate::machine::{Machine, SECRET, name_of};
 use crate::network::{self, Links, Stacks};
 use crate::os::{self, threads};
@@ -58,6 +59,8 @@ pub(crate) struct World {
     pub(crate) backups: RefCell<Backups>,
     /// Held while a backup is added to them.
     pub(crate) backup_turn: Mutex<()>,
+    /// Exists if the plan [has certificates](Plan::has_certificates).
+    pub(crate) ca: Option<Ca>,
 }
 
 /// Runs a plan on the calling thread, which becomes the simulation's driver. A process can do this once.
@@ -97,6 +100,9 @@ pub(crate) fn run(plan: Plan) -> Vec<Violation> {
         cache_pause: RwLock::default(),
         backups: RefCell::default(),
         backup_turn: Mutex::default(),
+        ca: plan
+            .has_certificates()
+            .then(|| Ca::create(dir).expect("a CA")),
         plan,
     });
     let directed = Rc::clone(&world);

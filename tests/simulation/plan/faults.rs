@@ -69,6 +69,9 @@ pub(crate) enum Fault {
     /// Changes the permissions of members of its own, kills their node for the duration, and checks
     /// the consequences. It needs [access](super::Plan::has_access), and occurs only once in a plan.
     Revocations,
+    /// Devices with certificates reclaim their client ids, and a stolen key is banned. It needs
+    /// [access](super::Plan::has_access) and [certificates](super::Plan::has_certificates).
+    Fleet,
     /// One user fills the [`SMALL_LIMITS`](super::SMALL_LIMITS) and a history quota. It occurs only once in a plan.
     Greed,
     /// One user fills the memory for replicated state. It needs three nodes, the tiny size

@@ -9,9 +9,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::backups::{self, Backups};
 use super::{
-    ceiling, clean_start, clocks, connections, costs, deletions, greed, hoarder, membership_files,
-    operator, ordered_queue, outcast, partial_partition, permissions, rebalance, refill, rollback,
-    slips, slowness,
+    ceiling, clean_start, clocks, connections, costs, deletions, fleet, greed, hoarder,
+    membership_files, operator, ordered_queue, outcast, partial_partition, permissions, rebalance,
+    refill, rollback, slips, slowness,
 };
 use crate::hooks::ARMED;
 use crate::machine::Machine;
@@ -58,6 +58,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::Costs
         | Fault::LoseNewNode(_)
         | Fault::Revocations
+        | Fault::Fleet
         | Fault::Greed
         | Fault::Ceiling
         | Fault::ObservedRebalance
@@ -201,6 +202,7 @@ pub(super) async fn apply(
         Fault::Greed => Box::pin(greed::observe(world)).await?,
         Fault::Ceiling => Box::pin(ceiling::observe(world)).await?,
         Fault::Revocations => Box::pin(permissions::observe(world, time)).await?,
+        Fault::Fleet => Box::pin(fleet::observe(world)).await?,
         Fault::Filter(filter) => filters::apply(filter, time).await,
         Fault::CrashLoop { node, every_ms } => {
             let crashing = async {

@@ -3,20 +3,25 @@
 use anyhow::bail;
 use bytes::BytesMut;
 use magpie_codec::{Decoder, Disconnect, Limits, Packet, ProtocolVersion, encode};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use turmoil::net::TcpStream;
 
+/// A TCP connection, with or without TLS.
+pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Socket for T {}
+
 pub(super) struct Wire {
-    socket: TcpStream,
+    socket: Box<dyn Socket>,
     version: ProtocolVersion,
     decoder: Decoder,
     unread: BytesMut,
 }
 
 impl Wire {
-    pub(super) fn new(socket: TcpStream, version: ProtocolVersion) -> Self {
+    pub(super) fn new(socket: impl Socket, version: ProtocolVersion) -> Self {
         Self {
-            socket,
+            socket: Box::new(socket),
             version,
             decoder: Decoder::client(version, Limits::default()),
             unread: BytesMut::new(),
@@ -36,7 +41,8 @@ impl Wire {
         for packet in &packets {
             encode(self.version, packet, None, &mut bytes).expect("a valid packet");
         }
-        Ok(self.socket.write_all(&bytes).await?)
+        self.socket.write_all(&bytes).await?;
+        Ok(self.socket.flush().await?)
     }
 
     /// Cancel safe.

@@ -3,8 +3,8 @@
 use super::{Generator, Use};
 use crate::hooks::POINTS;
 use crate::plan::{
-    Action, CHAT, Call, Change, Effect, Fault, Filter, HOLD_BYTES, Leave, Mark, QUEUE_LIMIT,
-    SMALL_LIMITS, Side, Slowness, Sources, Step,
+    Action, CERTIFICATE_IDS, CHAT, Call, Change, Effect, Fault, Filter, HOLD_BYTES, Leave, Mark,
+    QUEUE_LIMIT, SMALL_LIMITS, Side, Slowness, Sources, Step,
 };
 
 /// Makes a fault of one kind, given a node and another one; `None` skips it this time.
@@ -275,6 +275,10 @@ impl Generator {
     pub(super) fn maybe_end_with_revocations(&mut self) {
         if self.plan.has_access && self.is_disturbed() && self.one_in(4) {
             self.push_fault(Fault::Revocations);
+            let fleet = Step::Fault(Fault::Fleet, 0);
+            self.plan.steps.push((self.at_ms, fleet));
+            let settings = &mut self.plan.settings;
+            settings.insert(CERTIFICATE_IDS.into(), "true".into());
         }
     }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use magpie_codec::{
-    Ack, Connect, ConnectProperties, Packet, PacketId, ProtocolVersion, Publish, QoS, ReasonCode,
-    Subscribe, SubscriptionOptions, Text, Will,
+    Ack, ConnAck, Connect, ConnectProperties, Packet, PacketId, ProtocolVersion, Publish, QoS,
+    ReasonCode, Subscribe, SubscriptionOptions, Text, Will,
 };
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -17,7 +17,7 @@ use crate::plan::CANARIES;
 use crate::story::tell;
 use crate::workload::api::{Request, in_path};
 use crate::workload::token;
-use crate::workload::wire::Wire;
+use crate::workload::wire::{Socket, Wire};
 
 /// The user that has all permissions.
 pub(crate) const SUPERUSER: &str = "service";
@@ -105,15 +105,27 @@ impl Canary {
         };
         adjust(&mut connect);
         let socket = TcpStream::connect((name_of(node), MQTT_PORT)).await?;
+        let (canary, connack) = Self::over(socket, connect).await?;
+        ensure!(!connack.reason.is_error(), "{name} received {connack:?}");
+        Ok(canary)
+    }
+
+    /// Sends CONNECT on an open socket, and returns the CONNACK, which may be a refusal.
+    pub(crate) async fn over(
+        socket: impl Socket,
+        connect: Connect,
+    ) -> anyhow::Result<(Self, ConnAck)> {
         let mut canary = Self {
-            name,
+            name: connect.client_id.to_string(),
             wire: Wire::new(socket, ProtocolVersion::V5),
             last_id: PacketId::new(1).expect("not zero"),
         };
         canary.send(Packet::Connect(Box::new(connect))).await?;
-        let is_accepted = |it: &_| matches!(it, Packet::ConnAck(it) if !it.reason.is_error());
-        canary.expect("CONNACK", is_accepted).await?;
-        Ok(canary)
+        match canary.receive(Instant::now() + ANSWER_WITHIN).await? {
+            Some(Packet::ConnAck(connack)) => Ok((canary, connack)),
+            Some(packet) => bail!("{} received {packet:?}", canary.name),
+            None => bail!("{} received no CONNACK", canary.name),
+        }
     }
 
     pub(crate) async fn subscribe(&mut self, filter: &str) -> anyhow::Result<()> {

@@ -24,6 +24,7 @@ fn attach(id: &'static str, owner: &'static str) -> Record {
         session_expiry_s: 0,
         will: None,
         owner: Some(Text::from_static(owner)),
+        replaces_foreign: false,
         replaces: None,
     }
 }
