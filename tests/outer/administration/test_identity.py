@@ -16,7 +16,7 @@ import pytest
 import packets
 from kit import certificates, webhook
 from kit.certificates import Certificate
-from kit.cluster import CALM, Cluster
+from kit.cluster import CALM, Cluster, free_ports, variables
 from kit.mqtt.blocking import Client
 from report import wait_until
 from storage.rolling import released
@@ -159,6 +159,17 @@ def test_the_http_authenticator_gets_the_certificate(magpie: Path) -> None:
             with refused(0x88):
                 fleet.connect(certificate, "asked")
             assert requests[0]["certificate"].items() >= details(certificate).items()
+
+
+def test_a_ban_of_a_key_warns_of_listeners_that_see_no_keys(magpie: Path) -> None:
+    listener = {"listen": f"127.0.0.1:{free_ports(1)}", "proxy_protocol": True, "proxy_certificates_from": "127.0.0.1/32"}
+    cluster = Cluster(magpie, 3, CALM, BY_NAME)
+    asked, _, proxied = cluster.nodes
+    proxied.defaults = proxied.defaults | variables({f"listeners.balancer.{key}": value for key, value in listener.items()})
+    with cluster:
+        assert "does not apply on the listener balancer" in asked.ctl("ban", "add", f"key:{'a' * 64}").stderr
+        assert asked.ctl_json("ban", "add", f"key:{'b' * 64}")["proxied_listeners"] == ["balancer"]
+        assert asked.ctl("ban", "add", "user:meter").stderr == ""
 
 
 def test_the_new_state_waits_for_the_data_format_and_survives_a_restart(magpie: Path) -> None:

@@ -1,5 +1,7 @@
 //! Previews of a ban and of the removal of a user: which clients of the cluster they would disconnect.
 
+use std::collections::BTreeSet;
+
 use axum::Json;
 use axum::extract::State;
 use magpie_access::Scope::Read;
@@ -53,6 +55,9 @@ pub struct DisconnectPreview {
     pub clients: Vec<AffectedClient>,
     /// Anonymous clients cannot connect now, but can afterwards on loopback, because no user and no ACL rule is left.
     pub admits_anonymous: bool,
+    /// For a ban of a key: the listeners that take certificate names from a proxy. They see no keys, so the ban does not apply there. Absent if there is none.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub proxied_listeners: BTreeSet<String>,
     /// Nodes that did not respond.
     pub missing: Vec<MissingNode>,
 }
@@ -98,7 +103,14 @@ impl PeerQuery for DisconnectsQuery {
         let then = self.applied_to(&now)?;
         let foresight = node.foresee(&then, CLIENTS_MAX);
         let refuses = |policy| node.anonymous_access(policy) == AnonymousAccess::Refused;
+        let mut proxied_listeners = BTreeSet::new();
+        if matches!(self, Self::Ban(BanTarget::Key(_))) {
+            let listeners = node.config().listeners.iter();
+            let proxied = listeners.filter(|(_, it)| it.takes_names_from_proxies());
+            proxied_listeners.extend(proxied.map(|(name, _)| name.clone()));
+        }
         Ok(DisconnectPreview {
+            proxied_listeners,
             connected: foresight.connected,
             losing: foresight.losing,
             clients: foresight.losers.into_iter().map(Into::into).collect(),
@@ -146,6 +158,7 @@ async fn preview(
         all.connected += preview.connected;
         all.losing += preview.losing;
         all.admits_anonymous |= preview.admits_anonymous;
+        all.proxied_listeners.extend(preview.proxied_listeners);
         let clients = preview.clients.into_iter();
         all.clients.extend(clients.map(|client| AffectedClient {
             node: Some(node.clone()),

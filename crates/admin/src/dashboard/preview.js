@@ -10,14 +10,15 @@ const NAMED_MAX = 20;
 
 /**
  * The clients that a ban or the removal of a user would disconnect.
- * @param {{ connected: number, losing: number, clients: Client[], missing: MissingNode[] }} preview
+ * @param {{ connected: number, losing: number, clients: Client[], missing: MissingNode[], proxied_listeners?: string[] }} preview
  * @returns {(HTMLElement | string | null)[]}
  */
-export function disconnected({ connected, losing, clients, missing }) {
+export function disconnected({ connected, losing, clients, missing, proxied_listeners: proxied = [] }) {
   const total = some(connected, 'connected client');
   return [
     losing ? make('p', { class: 'note warn' }, `${count(losing)} of ${total} would be disconnected:`) : `Of ${total}, none would be disconnected.`,
     losers(clients, losing, (client) => `on ${client.node}`),
+    ...proxied.map((name) => make('p', { class: 'note warn' }, `The ban does not apply on the listener ${name}, which takes certificate names from a proxy. Revoke the certificate there too.`)),
     ...uncounted(missing),
   ];
 }

@@ -8,11 +8,14 @@ use clap::{Args, Subcommand};
 use magpie_access::{BanTarget, KeyHash};
 use magpie_admin::api::bans::{Ban, NewBan};
 use magpie_admin_client::NodeHttp;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::paged::Paged;
 use super::preview::{Care, Preview};
 use super::table::Table;
+
+/// The field of a preview that names the listeners on which a ban of a key does not apply.
+const PROXIED: &str = "proxied_listeners";
 
 /// The subcommands for bans.
 #[derive(Args, Debug)]
@@ -110,7 +113,12 @@ impl BanArgs {
                 care,
             } => {
                 let target = &target.text()?;
-                if !care.confirms(preview(node, target), json)? {
+                let preview = preview(node, target);
+                let proxied = preview
+                    .as_ref()
+                    .ok()
+                    .and_then(|it| it.json.get(PROXIED).cloned());
+                if !care.confirms(preview, json)? {
                     return Ok(());
                 }
                 let ban = NewBan {
@@ -119,9 +127,15 @@ impl BanArgs {
                     until_ms: None,
                 };
                 let added = node.add_ban(target, &ban).send()?;
-                match json {
-                    true => println!("{added}"),
-                    false => println!("{target} is banned"),
+                match (json, proxied) {
+                    (false, _) => println!("{target} is banned"),
+                    (true, None) => println!("{added}"),
+                    // A script that asks for JSON has not seen the preview's warning.
+                    (true, Some(listeners)) => {
+                        let mut output: Value = serde_json::from_str(&added.to_string())?;
+                        output[PROXIED] = listeners;
+                        println!("{output:#}");
+                    }
                 }
                 Ok(())
             }

@@ -84,6 +84,11 @@ impl From<DisconnectPreview> for Preview {
         if preview.admits_anonymous {
             text += "No user is left after this: clients without credentials can connect on loopback again.\n";
         }
+        for listener in &preview.proxied_listeners {
+            text += &format!(
+                "Warning: the ban does not apply on the listener {listener}, which takes certificate names from a proxy and sees no keys. Revoke the certificate at the proxy too.\n"
+            );
+        }
         for missing in &preview.missing {
             text += &format!(
                 "The clients on {} were not checked: it {}.\n",
@@ -92,7 +97,9 @@ impl From<DisconnectPreview> for Preview {
         }
         Self {
             text,
-            is_harmless: preview.losing == 0 && preview.missing.is_empty(),
+            is_harmless: preview.losing == 0
+                && preview.missing.is_empty()
+                && preview.proxied_listeners.is_empty(),
             json: json!(preview),
         }
     }
