@@ -154,6 +154,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} drops history before the end of its retention period. Run magpie ctl history list, and raise the rule's budget"
+      - alert: MagpieQos0Overflow
+        expr: increase(magpie_qos0_dropped_total{reason="overflow"}[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not store some QoS 0 messages for history and sinks. Look for a slow partition or a user who floods it, or raise cluster.qos0_buffer_bytes"
       - alert: MagpieUnderReplicated
         expr: max by (job) (magpie_partitions_under_replicated) > 0
         for: 5m

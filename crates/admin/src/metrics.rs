@@ -12,6 +12,7 @@ pub(crate) mod latency;
 pub(crate) mod memory;
 mod process;
 mod publish_check;
+mod qos0;
 pub(crate) mod resources;
 mod sinks;
 mod status;
@@ -94,6 +95,7 @@ fn describe() {
     sinks::describe();
     publish_check::describe();
     history::describe();
+    qos0::describe();
     memory::describe();
     ceiling::describe();
     count(

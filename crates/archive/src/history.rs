@@ -10,8 +10,10 @@
 //! | `give_up` | every node | ends the wait for missing files |
 //! | `fill` | the leader | fills the holes that await a backup |
 //! | `read` | any complete replica | serves pages and counts |
+//! | `backwards` | any complete replica | chooses the series for a page backwards |
 //! | `export` | any complete replica | serves backups |
 
+mod backwards;
 pub(crate) mod completeness;
 mod deleted;
 mod expiry;

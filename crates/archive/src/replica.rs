@@ -19,13 +19,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use magpie_codec::QoS;
 use magpie_failpoint::Size;
 use magpie_history::{Entry, Error, Series, Span, Store, StoreFiles};
 use magpie_partitions::groups::Groups;
 use magpie_partitions::replica_task::Partition;
 use magpie_raft::{LogRange, RawAccess};
 use magpie_state::partition::{
-    HistoryExtent, PartitionCommand, PartitionState, SeriesSpec, Skip, queueable,
+    HistoryExtent, PartitionCommand, PartitionState, Periods, SeriesSpec, Skip, archivable,
 };
 use magpie_state::{Archived, HistoryRule, PartitionId, Position, Version};
 use magpie_task::Backoff;
@@ -73,6 +74,8 @@ pub struct RuleSeries {
     pub rule: HistoryRule,
     /// The replicated floor and gaps of its history.
     pub extent: HistoryExtent,
+    /// The parts of the log in which it has stored QoS 0 messages.
+    pub qos0: Periods,
     /// The files that hold its messages.
     pub series: Arc<Series>,
 }
@@ -155,13 +158,16 @@ impl Archive {
 
     /// The rules that are in force, each with its series.
     pub fn rules(&self) -> Vec<RuleSeries> {
-        let with_series = |(rule, extent): (&HistoryRule, &HistoryExtent)| RuleSeries {
-            rule: rule.clone(),
-            extent: extent.clone(),
-            series: self.store.series(rule.id),
-        };
-        self.group
-            .with_state(|state| state.history().rules().map(with_series).collect())
+        self.group.with_state(|state| {
+            let history = state.history();
+            let with_series = |(rule, extent): (&HistoryRule, &HistoryExtent)| RuleSeries {
+                rule: rule.clone(),
+                extent: extent.clone(),
+                qos0: history.qos0_of(rule),
+                series: self.store.series(rule.id),
+            };
+            history.rules().map(with_series).collect()
+        })
     }
 
     /// The series of all history rules and sinks that are in force.
@@ -316,18 +322,18 @@ fn earliest(a: Span, b: Span) -> Span {
     }
 }
 
-/// Appends the QoS 1 and 2 messages of log entries to the series whose rules match them.
+/// Appends the messages of log entries to the series that take them.
 fn append(rules: &[AnySeries], entries: &[Applied], upto: Position) {
     let mut matched = vec![Vec::new(); rules.len()];
     for (index, command, skipped) in entries {
         let Ok(PartitionCommand::Append(batch)) = PartitionCommand::decode(command) else {
             continue;
         };
-        for message in queueable(command, &batch, Skip::Records(skipped)) {
+        for message in archivable(command, &batch, Skip::Records(skipped)) {
             let record = &command[message.offset as usize..][..message.bytes as usize];
             let position = Position::at(*index, message.ordinal);
             for (AnySeries { spec, .. }, matched) in rules.iter().zip(&mut matched) {
-                if spec.takes(*index, &message.topic) {
+                if spec.takes(*index, &message.topic, message.qos == QoS::AtMostOnce) {
                     matched.push((record, position));
                 }
             }

@@ -17,6 +17,7 @@ mod batch;
 pub(crate) mod check;
 mod http_api;
 mod packet_ids;
+mod qos0;
 pub(crate) mod refusal;
 mod retained;
 pub(crate) mod scheduled;
@@ -28,14 +29,16 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use magpie_cluster::{Cluster, Direct, DirectOutcome, Exception, RetainedWrite, Retry, Submitted};
+use magpie_cluster::{
+    Cluster, Direct, DirectOutcome, Exception, Qos0Copies, RetainedWrite, Retry, Submitted,
+};
 use magpie_codec::{Message, PacketId, QoS, ReasonCode, Text};
 use magpie_inbox::SLICE_BYTES_MIN;
 use magpie_session::{Answer, Ticket};
 use magpie_state::partition::retry_digest;
 use magpie_state::{
     ClientId, Condition, Dedup, Epoch, PartitionId, Position, Publish, PublishHead, PublishKey,
-    ScheduleRecord, Version,
+    Reach, ScheduleRecord, Version,
 };
 
 use crate::delivery::fan_out::{Deliverer, Published};
@@ -79,6 +82,8 @@ pub(crate) struct Publisher {
     retained_qos0: Vec<RetainedWrite>,
     /// The partitions to which this connection has sent retained QoS 0 messages.
     retained_partitions: Vec<PartitionId>,
+    /// The copies of its QoS 0 messages that are on their way into history and sinks.
+    stored_qos0: Qos0Copies,
     /// A persistent session's QoS 2 packet ids that await PUBREL, each with the partition that holds it.
     unreleased: Vec<(PacketId, PartitionId)>,
     /// The packet ids that earlier connections left unreleased. Present from a resumed session's first PUBREL on.
@@ -182,6 +187,7 @@ impl Publisher {
             at_most_once: Vec::new(),
             retained_qos0: Vec::new(),
             retained_partitions: Vec::new(),
+            stored_qos0: Qos0Copies::default(),
             unreleased: Vec::new(),
             inherited: None,
             awaiting_both: Vec::new(),
@@ -199,6 +205,7 @@ impl Publisher {
         self.published_ms == 0
             && self.retained_qos0.is_empty()
             && self.retained_partitions.is_empty()
+            && self.stored_qos0.are_settled()
             && self.unreleased.is_empty()
             && self.inherited.is_none()
             && self.awaiting_both.is_empty()
@@ -327,7 +334,7 @@ impl Publisher {
             if outgoing.retain && !matches!(outgoing.purpose, Purpose::Scheduled(_)) {
                 self.retain_behind(cluster, partition, &outgoing.message.topic);
             }
-            return self.publish_replicated(partition, &outgoing, false);
+            return self.publish_replicated(partition, &outgoing, Reach::Subscribers);
         }
         if outgoing.retain {
             // Retained messages are stored by the topic's partition, even in the direct class.
@@ -337,7 +344,7 @@ impl Publisher {
             } else {
                 self.retain_behind(cluster, partition, &outgoing.message.topic);
                 // The message is acknowledged when it is both committed there and received by the other nodes.
-                self.publish_replicated(partition, &outgoing, true);
+                self.publish_replicated(partition, &outgoing, Reach::RetainedOnly);
                 let mut batches = self.replicated.iter_mut();
                 if let Some(batch) = batches.rfind(|it| it.partition == partition) {
                     let retaining = cluster
@@ -370,6 +377,9 @@ impl Publisher {
         }
         let found = self.deliverer.find_routed(&message.topic, cluster);
         compact(&mut message, &found);
+        if found.routes.stores_qos0 && qos == QoS::AtMostOnce {
+            self.store_qos0(cluster, found.partition, retain, &message);
+        }
         let published = Published::new(
             &cluster.clock,
             &self.client,
@@ -401,13 +411,8 @@ impl Publisher {
         }
     }
 
-    /// Encodes a message into its partition's batch. With `retain_only`, the partition stores it as retained but does not deliver it from the log.
-    fn publish_replicated(
-        &mut self,
-        partition: PartitionId,
-        outgoing: &Outgoing,
-        retain_only: bool,
-    ) {
+    /// Encodes a message into its partition's batch.
+    fn publish_replicated(&mut self, partition: PartitionId, outgoing: &Outgoing, reach: Reach) {
         let dedup = self.dedup_of(outgoing);
         if let Some(Dedup { packet_id, .. }) = dedup {
             // If the client reuses a packet id without PUBREL, the earlier message was refused.
@@ -431,9 +436,9 @@ impl Publisher {
             epoch: self.epoch,
             qos: outgoing.qos,
             retain: outgoing.retain,
-            retain_only,
+            reach,
             dedup,
-            key: key.filter(|_| !retain_only),
+            key: key.filter(|_| reach == Reach::Subscribers),
             owner: owner.as_ref(),
             original: (outgoing.original.as_deref())
                 .filter(|_| dedup.is_some() || key.is_some())

@@ -16,6 +16,7 @@ use magpie_control::{
     Access, ControlGroup, ControlPlane, Disk, Formats, Health, Loads, Members, Removal,
 };
 use magpie_delivery::direct::forwarder::Forwarder;
+use magpie_delivery::qos0::Qos0Buffers;
 use magpie_delivery::queued::Queued;
 use magpie_delivery::retained::Retained;
 use magpie_delivery::sessions::Sessions;
@@ -78,6 +79,8 @@ pub struct Features {
     pub members: Members,
     /// Topic memberships and their markers.
     pub memberships: Arc<TopicMemberships>,
+    /// The QoS 0 messages on their way into history and sinks.
+    pub qos0: Qos0Buffers,
     /// Operator queries to every node.
     pub queries: NodeQueries,
     /// The queued messages of sessions.

@@ -33,6 +33,7 @@ use std::sync::Arc;
 use magpie_archive::history::History;
 use magpie_chats::TopicMemberships;
 use magpie_control::{ControlGroup, ControlPlane, Disk, Members};
+use magpie_delivery::qos0::Qos0Buffers;
 use magpie_delivery::retained::Retained;
 use magpie_partitions::Partitions;
 use magpie_partitions::replica_task::Partition;
@@ -48,6 +49,7 @@ pub struct Eraser {
     members: Members,
     disk: Disk,
     retained: Retained,
+    qos0: Qos0Buffers,
     history: History,
     memberships: Arc<TopicMemberships>,
     /// Rewrites of history files take turns with merges and copies.
@@ -70,6 +72,7 @@ impl Eraser {
         plane: &ControlPlane,
         history: &History,
         retained: Retained,
+        qos0: Qos0Buffers,
         memberships: Arc<TopicMemberships>,
     ) -> Self {
         Self {
@@ -79,6 +82,7 @@ impl Eraser {
 
             disk: plane.disk.clone(),
             retained,
+            qos0,
             history: history.clone(),
             memberships,
             rewrites: Arc::clone(&history.rewrites),

@@ -51,9 +51,9 @@ pub use magpie_control::{
     StoredIdentity, history_dir,
 };
 pub use magpie_delivery::{
-    AssignedMessage, AssignmentTail, Fetch, Fetched, Forwarder, Queued, Retained, RetainedCapacity,
-    RetainedItem, RetainedPage, RetainedSlot, RetainedWrite, Retry, Sessions, Shares,
-    Subscriptions, Tail, TailBatch, TailLost, Tailed,
+    AssignedMessage, AssignmentTail, Fetch, Fetched, Forwarder, Qos0Buffers, Qos0Copies, Queued,
+    Retained, RetainedCapacity, RetainedItem, RetainedPage, RetainedSlot, RetainedWrite, Retry,
+    Sessions, Shares, Subscriptions, Tail, TailBatch, TailLost, Tailed,
 };
 pub use magpie_partitions::{
     ActivityKind, Attach, Attached, BrokenLink, CONTROL, ChatActivity, Clock, ClusterSettings,

@@ -15,6 +15,7 @@ use magpie_chats::push;
 use magpie_control::identity_file::{IdentityFile, check_log, check_required_cluster};
 use magpie_control::{ControlParts, ControlPlane};
 use magpie_delivery::direct::forwarder::Forwarder;
+use magpie_delivery::qos0::Qos0Buffers;
 use magpie_delivery::queued::Queued;
 use magpie_delivery::retained::Retained;
 use magpie_delivery::sessions::Sessions;
@@ -173,11 +174,13 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         &sessions,
         new_queue(EVENTS),
     ));
+    let qos0 = Qos0Buffers::new(&partitions, &plane);
     let erasures = Eraser::new(
         &partitions,
         &plane,
         &history,
         retained.clone(),
+        qos0.clone(),
         Arc::clone(&memberships),
     );
     let cluster = Cluster(OpaqueArc::new(Features {
@@ -194,6 +197,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         inspector: Inspector::new(&partitions, sessions.clone(), queued.clone()),
         loads: plane.loads.clone(),
         members: plane.members.clone(),
+        qos0,
         queries: NodeQueries::new(&partitions, &plane),
         queued,
         removal: plane.removal.clone(),
@@ -378,6 +382,7 @@ fn form(cluster: &Features, settings: &Settings) {
     );
     cluster.subscriptions.form(&cluster.control_plane);
     cluster.retained.form(&cluster.log);
+    cluster.qos0.form(&cluster.log);
     cluster.shares.form();
     let wills = Wills {
         access: access.clone(),

@@ -9,6 +9,7 @@
 //! | `subscriptions` | [`Subscriptions`] | the filters that tails and routes cover |
 //! | `queued` | [`Queued`] | the messages of offline and slow sessions, and their deletion |
 //! | `retained` | [`Retained`] | retained messages |
+//! | `qos0` | [`Qos0Buffers`] | the copies of QoS 0 messages for history and sinks |
 //! | `share` | [`Shares`] | shared subscriptions |
 //! | `sessions` | [`Sessions`] | takeovers, wills, and records that travel between partitions |
 //!
@@ -29,6 +30,7 @@
 //! rows, and other subscribers are disconnected.
 
 pub mod direct;
+pub mod qos0;
 pub mod queued;
 pub mod retained;
 pub mod sessions;
@@ -37,6 +39,7 @@ pub mod subscriptions;
 pub mod tail;
 
 pub use direct::forwarder::Forwarder;
+pub use qos0::{Qos0Buffers, Qos0Copies};
 pub use queued::Queued;
 pub use queued::fetch::{Fetch, Fetched};
 pub use retained::Retained;

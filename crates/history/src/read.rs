@@ -202,9 +202,10 @@ pub fn newest_first<B>(
     mut span: Span,
     mut visit: impl FnMut(&Found<'_>) -> ControlFlow<B>,
 ) -> Result<Option<B>, Error> {
-    // Each series serves the positions that those before it did not cover.
+    // Each series serves the positions that those before it did not cover. Those that reach the
+    // end of the span stay in the caller's order.
     let mut views: Vec<&View> = views.iter().collect();
-    views.sort_by_key(|view| Reverse(view.span().upto));
+    views.sort_by_key(|view| Reverse(view.span().upto.min(span.upto)));
     for view in views {
         let Some(mut readable) = span.intersect(view.span()) else {
             continue;

@@ -59,7 +59,8 @@ impl History {
         let Draft { origin, topic, .. } = *draft;
         let partition = partition_of(topic, self.partitions);
         let [mut is_covered, mut is_kept, mut has_edits] = [false; 3];
-        for rule in self.rules.iter_mut().filter(|it| it.covers(topic)) {
+        let is_qos0 = draft.archived().is_qos0();
+        for rule in self.rules.iter_mut().filter(|it| it.covers(topic, is_qos0)) {
             is_covered = true;
             is_kept |= rule.reserve(partition, index, draft);
             has_edits |= rule.limits.edit_within_s > 0;
@@ -67,7 +68,12 @@ impl History {
         if draft.is_amendment() && !has_edits {
             findings.warn(origin, "edits and deletes whose rule lacks \"edit_within_s\", so new ones are not verified");
         }
-        if !is_covered {
+        if !is_covered && is_qos0 {
+            let cause = format!(
+                "no history rule keeps the QoS 0 messages of {topic:?}: add \"qos0\": true to its rule"
+            );
+            findings.conflict(origin, cause);
+        } else if !is_covered {
             let cause =
                 format!("no history rule covers {topic:?}: add a line of the type \"rule\"");
             findings.conflict(origin, cause);
@@ -92,23 +98,26 @@ impl History {
     pub(crate) fn add(&mut self, position: Position, draft: &Draft<'_>) -> io::Result<()> {
         let bytes = draft.topic.len() + draft.sender.len() + draft.body.len();
         self.message_bytes_max = self.message_bytes_max.max(bytes);
-        self.push(position, draft.topic, |out| draft.put(out))
+        self.push(position, draft.topic, draft.archived().is_qos0(), |out| {
+            draft.put(out)
+        })
     }
 
     /// Leaves out a message, whether it is added before or after this call.
     pub(crate) fn remove(&mut self, position: Position, topic: &str) -> io::Result<()> {
-        self.push(position, topic, |_| {})
+        self.push(position, topic, false, |_| {})
     }
 
     fn push(
         &mut self,
         position: Position,
         topic: &str,
+        is_qos0: bool,
         end: impl Fn(&mut Vec<u8>),
     ) -> io::Result<()> {
         let partition = partition_of(topic, self.partitions);
         for (number, rule) in self.rules.iter().enumerate() {
-            if rule.covers(topic) {
+            if rule.covers(topic, is_qos0) {
                 self.sorter.push(|out| {
                     put_piece(out, partition, number, rule.piece_of(partition, position));
                     put_name(out, topic);
@@ -133,7 +142,11 @@ impl History {
             let mut part = output.begin_part(partition)?;
             for (number, rule) in self.rules.iter().enumerate() {
                 let mut list_once = |position, draft: &Draft<'_>| {
-                    if self.rules[..number].iter().any(|it| it.covers(draft.topic)) {
+                    let is_qos0 = draft.archived().is_qos0();
+                    if self.rules[..number]
+                        .iter()
+                        .any(|it| it.covers(draft.topic, is_qos0))
+                    {
                         return Ok(());
                     }
                     count(&mut counts, draft);

@@ -119,6 +119,7 @@ fn rule(fields: &mut Fields<'_>) -> Parsed<HistoryRule> {
         bytes_max: fields.optional("bytes_max", budget)?.unwrap_or(0),
         edit_within_s: fields.optional("edit_within_s", seconds(0))?.unwrap_or(0),
         announces_erasures: fields.optional("announce_erasures", Value::flag)? == Some(true),
+        stores_qos0: fields.optional("qos0", Value::flag)? == Some(true),
         user_bytes_per_day: fields.optional("user_bytes_per_day", quota)?.unwrap_or(0),
     })
 }
@@ -145,8 +146,9 @@ fn message<'a>(fields: &mut Fields<'a>, latest_ms: u64) -> Parsed<Message<'a>> {
         properties.user_properties.push(quiet.into());
     }
     let retain = fields.optional("retain", Value::flag)? == Some(true);
+    let is_amendment = (link.as_ref()).is_some_and(|(kind, _)| kind.amendment().is_some());
     let (flags, body) = Archived::encode(
-        qos(fields, 1)?,
+        qos(fields, is_amendment.into())?,
         retain,
         &properties,
         &payload.unwrap_or_default(),

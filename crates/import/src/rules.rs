@@ -80,8 +80,8 @@ impl Rules {
 }
 
 impl Rule {
-    pub(crate) fn covers(&self, topic: &str) -> bool {
-        self.limits.filter.matches_text(topic)
+    pub(crate) fn covers(&self, topic: &str, is_qos0: bool) -> bool {
+        (self.limits.stores_qos0 || !is_qos0) && self.limits.filter.matches_text(topic)
     }
 
     pub(crate) fn warn_if_direct(&self, direct_filters: &[String], findings: &Findings) {

@@ -179,7 +179,9 @@ impl Node {
                     server.begin_stop();
                     let leaving = async {
                         drain(&broker, cluster).await;
-                        timeout(WITHDRAW_DEADLINE, cluster.withdraw()).await
+                        let _ = timeout(WITHDRAW_DEADLINE, cluster.withdraw()).await;
+                        // The HTTP API has accepted messages until now.
+                        timeout(WITHDRAW_DEADLINE, cluster.qos0.flush()).await
                     };
                     tokio::select! {
                         _ = leaving => {}
@@ -333,10 +335,14 @@ async fn drain(broker: &Broker, cluster: &Cluster) {
     let clients = u32::try_from(broker.totals().clients).unwrap_or(u32::MAX);
     let paced = Duration::from_secs_f64(f64::from(clients) / CLIENTS_PER_SECOND);
     broker.drain(paced.min(CLIENTS_DEADLINE)).await;
-    if timeout(DETACH_DEADLINE, cluster.sessions.detached())
-        .await
-        .is_err()
-    {
+    let (detached, flushed) = tokio::join!(
+        timeout(DETACH_DEADLINE, cluster.sessions.detached()),
+        timeout(DETACH_DEADLINE, cluster.qos0.flush()),
+    );
+    if flushed.is_err() {
+        warn!("some QoS 0 messages were not stored in time; history and sinks may lack them");
+    }
+    if detached.is_err() {
         warn!(
             "some sessions were not handed over in time; they resume from their state of a second earlier"
         );

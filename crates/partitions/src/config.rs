@@ -356,6 +356,9 @@ impl Config {
         if settings.share_window == 0 {
             problem("share_window", "must be at least 1");
         }
+        if settings.qos0_buffer_bytes.as_u64() < 4 << 10 {
+            problem("qos0_buffer_bytes", "must be at least 4KiB");
+        }
         if settings.outbox_bytes_max.as_u64() < OUTBOX_BYTES_MIN {
             problem(
                 "outbox_bytes_max",

@@ -11,7 +11,7 @@ use magpie_cluster::{ErasureFilter, StoredIdentity, entry_of, expiry_of, history
 use magpie_history::{Cache, Entry, Span, Store, StoreFiles};
 use magpie_raft::{StoppedReplica, StoredRow, Stores};
 use magpie_state::partition::{
-    DigestFilter, KnownErasures, PartitionCommand, PartitionState, Queueable, Skip, queueable,
+    DigestFilter, KnownErasures, PartitionCommand, PartitionState, Queueable, Skip, archivable,
 };
 use magpie_state::{
     Archived, NodeId, PartitionId, Position, Row, RowValue, StateMachine, Version, published_ms,
@@ -347,7 +347,7 @@ impl Replica<'_> {
         }
         self.checked(self.stopped.for_each_command(from, &mut |_, command| {
             if let Ok(PartitionCommand::Append(append)) = PartitionCommand::decode(&command)
-                && let Some(last) = queueable(&command, &append, Skip::Nothing).last()
+                && let Some(last) = archivable(&command, &append, Skip::Nothing).last()
             {
                 newest = newest.max(published_ms(&command[last.offset as usize..]));
             }
@@ -373,7 +373,7 @@ pub(crate) fn filtered(files: StoreFiles, state: &PartitionState, recorded: Dige
     store
 }
 
-/// The positions and records of the QoS 1 and 2 messages that count in an entry of the log.
+/// The positions and records of the messages in an entry of the log that a series may take.
 fn messages(state: &PartitionState, index: u64, command: &Bytes) -> Vec<(Position, Bytes)> {
     let Ok(PartitionCommand::Append(append)) = PartitionCommand::decode(command) else {
         return Vec::new();
@@ -385,7 +385,7 @@ fn messages(state: &PartitionState, index: u64, command: &Bytes) -> Vec<(Positio
             command.slice(start..start + found.bytes as usize),
         )
     };
-    queueable(command, &append, state.skip(index))
+    archivable(command, &append, state.skip(index))
         .into_iter()
         .map(message)
         .collect()

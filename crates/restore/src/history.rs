@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use magpie_backup::{Contents, Group, Piece};
-use magpie_cluster::history_dir;
+use magpie_cluster::{archived_of, history_dir};
 use magpie_failpoint::wall_ms;
 use magpie_history::{Cache, Entry, Span, StoreFiles, View};
 use magpie_state::control::ControlState;
@@ -89,7 +89,9 @@ impl Wanted {
         let topic = std::str::from_utf8(entry.topic)
             .ok()
             .and_then(|it| it.try_into().ok());
-        topic.is_some_and(|topic| self.spec.takes(Position(entry.position).index(), &topic))
+        let index = Position(entry.position).index();
+        let is_qos0 = archived_of(entry).is_qos0();
+        topic.is_some_and(|topic| self.spec.takes(index, &topic, is_qos0))
     }
 }
 

@@ -33,7 +33,7 @@ pub use zones::Zones;
 use crate::machine::CHANGED_MAX;
 use crate::{
     ClusterId, DecodeError, HistoryChange, HistoryRules, Incarnation, NodeId, NodeIncarnation,
-    PartitionId, Row, Sinks, StateMachine, Version,
+    PartitionId, Row, Sink, Sinks, StateMachine, Version,
 };
 
 /// The limits of the route table. They must be the same on every node, because each replica applies them itself. At about 150 bytes per filter they
@@ -116,6 +116,14 @@ impl ControlState {
     #[must_use]
     pub const fn history(&self) -> &HistoryRules {
         &self.history
+    }
+
+    /// The filters of the history rules and sinks that store QoS 0 messages.
+    pub fn qos0_filters(&self) -> impl Iterator<Item = TopicFilter> {
+        let rules = self.history.rules.iter().filter(|it| it.stores_qos0);
+        let sinks = self.sinks.sinks.iter().filter(|it| it.stores_qos0);
+        let of_rules = rules.map(|rule| rule.filter.clone());
+        of_rules.chain(sinks.flat_map(Sink::topic_filters))
     }
 
     /// The sinks, with their secrets.

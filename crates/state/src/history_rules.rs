@@ -19,6 +19,8 @@ const HAS_EDITS: u64 = 1 << 63;
 const ANNOUNCES: u64 = 1 << 62;
 /// Set there if the rule ends with a quota.
 const HAS_QUOTA: u64 = 1 << 61;
+/// Set there if the rule stores QoS 0 messages.
+const STORES_QOS0: u64 = 1 << 60;
 
 /// All rules, at one revision.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -46,6 +48,8 @@ pub struct HistoryRule {
     pub edit_within_s: u64,
     /// Whether an erasure publishes a notice to the topics that it concerns. Since data format 6.
     pub announces_erasures: bool,
+    /// Whether it keeps the QoS 0 messages too. Since data format 8.
+    pub stores_qos0: bool,
     /// The bytes that one user may add to each partition's history per day; 0 for no limit. Since
     /// data format 7.
     pub user_bytes_per_day: u64,
@@ -87,6 +91,7 @@ impl HistoryRule {
             bytes_max: self.bytes_max,
             edit_within_s: self.edit_within_s,
             announces_erasures: self.announces_erasures,
+            stores_qos0: self.stores_qos0,
             user_bytes_per_day: self.user_bytes_per_day,
             now_ms,
         }
@@ -121,6 +126,9 @@ pub enum HistoryChange {
         /// See [`HistoryRule::announces_erasures`].
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         announces_erasures: bool,
+        /// See [`HistoryRule::stores_qos0`].
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        stores_qos0: bool,
         /// See [`HistoryRule::user_bytes_per_day`].
         #[serde(default, skip_serializing_if = "is_zero")]
         user_bytes_per_day: u64,
@@ -151,6 +159,7 @@ impl HistoryRules {
                     bytes_max,
                     edit_within_s,
                     announces_erasures,
+                    stores_qos0,
                     user_bytes_per_day,
                     ..
                 },
@@ -160,6 +169,7 @@ impl HistoryRules {
                 (rule.retention_s, rule.bytes_max, rule.edit_within_s) =
                     (retention_s, bytes_max, edit_within_s);
                 rule.announces_erasures = announces_erasures;
+                rule.stores_qos0 = stores_qos0;
                 rule.user_bytes_per_day = user_bytes_per_day;
             }
             (HistoryChange::Set { .. }, None) if self.rules.len() >= HISTORY_RULES_MAX => {
@@ -174,6 +184,7 @@ impl HistoryRules {
                     bytes_max,
                     edit_within_s,
                     announces_erasures,
+                    stores_qos0,
                     user_bytes_per_day,
                     now_ms,
                 },
@@ -190,6 +201,7 @@ impl HistoryRules {
                     created_ms: now_ms,
                     edit_within_s,
                     announces_erasures,
+                    stores_qos0,
                     user_bytes_per_day,
                 });
             }
@@ -207,6 +219,7 @@ impl Wire for HistoryRule {
         let has_quota = self.user_bytes_per_day > 0;
         let flags = (u64::from(has_edits) * HAS_EDITS)
             | (u64::from(self.announces_erasures) * ANNOUNCES)
+            | (u64::from(self.stores_qos0) * STORES_QOS0)
             | (u64::from(has_quota) * HAS_QUOTA);
         self.id.put(out);
         self.filter.put(out);
@@ -228,8 +241,9 @@ impl Wire for HistoryRule {
         Ok(Self {
             id,
             filter,
-            retention_s: retention & !(HAS_EDITS | ANNOUNCES | HAS_QUOTA),
+            retention_s: retention & !(HAS_EDITS | ANNOUNCES | HAS_QUOTA | STORES_QOS0),
             announces_erasures: retention & ANNOUNCES != 0,
+            stores_qos0: retention & STORES_QOS0 != 0,
             edit_within_s: read_if(retention & HAS_EDITS != 0, buf, what)?.unwrap_or(0),
             bytes_max: read(buf, what)?,
             created_ms: read(buf, what)?,

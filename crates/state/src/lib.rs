@@ -44,7 +44,7 @@ pub use record::{
     Archived, Basis, Binding, CloseKind, Condition, ConnectionDetails, ConnectionRecord, Cursor,
     Dedup, EncodedRecords, ErasedBy, Erasure, Erasures, Inflight, Laggard, LostTopic,
     NAME_DIGEST_CHARS, NOWHERE, Permit, Publish, PublishHead, PublishKey, RECORDS_PER_BATCH_MAX,
-    REPLAYED, Record, RecordFate, RecordedErasure, Replay, ReplayChange, ReplayCursor,
+    REPLAYED, Reach, Record, RecordFate, RecordedErasure, Replay, ReplayChange, ReplayCursor,
     ReplayRecord, ScheduleLimits, ScheduleRecord, ScheduleSize, SessionProgress, ShareSession,
     Stage, StoredReplays, StoredSubscription, StoredWill, encode_publish, name_digest,
     published_ms,

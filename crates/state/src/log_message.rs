@@ -15,7 +15,7 @@ pub struct LogMessage {
     pub position: Position,
     /// The publishing client, for No Local.
     pub publisher: ClientId,
-    /// The QoS of the PUBLISH. It is 0 only for a retained message.
+    /// The QoS of the PUBLISH.
     pub qos: QoS,
     /// RETAIN flag of the PUBLISH, for Retain As Published.
     pub retain: bool,
@@ -34,7 +34,7 @@ impl LogMessage {
             client,
             qos,
             retain,
-            retain_only,
+            reach,
             published_ms,
             owner,
             mut message,
@@ -44,8 +44,7 @@ impl LogMessage {
             Arc::make_mut(&mut message).sender = owner;
         }
         // A message of the direct class has no message id.
-        if qos > QoS::AtMostOnce
-            && !retain_only
+        if reach.is_queueable(qos)
             && let Some(message) = Arc::get_mut(&mut message)
         {
             message.stamp = Stamp::new(partition.0, position.0, published_ms);

@@ -28,8 +28,8 @@ pub use erasure::{Erasure, Erasures};
 pub use key::PublishKey;
 pub use lost::LostTopic;
 pub use progress::{Binding, Cursor, Inflight, Laggard, NOWHERE, SessionProgress, Stage};
-pub use publish::{Condition, Dedup, Publish, PublishHead, encode_publish, published_ms};
-pub(crate) use publish::{Skimmed, is_publish, skim, stamp};
+pub use publish::{Condition, Dedup, Publish, PublishHead, Reach, encode_publish, published_ms};
+pub(crate) use publish::{Skimmed, is_archive_only, is_publish, skim, stamp};
 pub use recorded_erasure::{NAME_DIGEST_CHARS, RecordedErasure, name_digest};
 pub use remains::{ErasedBy, RecordFate};
 pub use replay::{REPLAYED, Replay, ReplayChange, ReplayCursor, ReplayRecord, StoredReplays};
@@ -66,7 +66,7 @@ pub enum CloseKind {
 /// connection; `Detach`, `Progress` and `SettleShare` do not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Record {
-    /// Publishes a message of the replicated class, or stores a retained message.
+    /// Publishes a message of the replicated class, or stores one of the direct class.
     Publish(Publish),
     /// Makes a connection of the sending node the client's current one.
     Attach {

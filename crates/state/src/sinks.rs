@@ -51,6 +51,9 @@ pub struct Sink {
     pub pause: Option<SinkPause>,
     /// A suspended sink has exceeded its budget. It sends its backlog, but collects no new messages.
     pub is_suspended: bool,
+    /// Whether it gets the QoS 0 messages too. Since data format 8.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stores_qos0: bool,
 }
 
 /// The description of a receiver, which this crate does not interpret. It contains secrets, so `Debug` hides it.
@@ -93,6 +96,9 @@ pub enum SinkChange {
         destination: Option<SinkDestination>,
         /// See [`Sink::bytes_max`].
         bytes_max: Option<u64>,
+        /// See [`Sink::stores_qos0`].
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        stores_qos0: Option<bool>,
     },
     /// Pauses the sink with this id.
     Pause(u64),
@@ -135,6 +141,7 @@ impl Sinks {
             filters: sink.topic_filters().collect(),
             reads_history: sink.start != SinkStart::Now,
             is_suspended: sink.is_suspended,
+            stores_qos0: sink.stores_qos0,
         };
         SinkRules {
             revision: self.revision,
@@ -151,9 +158,11 @@ impl Sinks {
                 id,
                 destination,
                 bytes_max,
+                stores_qos0,
             } => {
                 let sink = self.revise(id, next)?;
                 sink.bytes_max = bytes_max.unwrap_or(sink.bytes_max);
+                sink.stores_qos0 = stores_qos0.unwrap_or(sink.stores_qos0);
                 if let Some(destination) = destination {
                     sink.destination = destination;
                 }

@@ -114,6 +114,13 @@ pub(super) const RISING: &[Rising] = &[
         "times, history was dropped before the end of its retention period because a rule's budget is reached: find the rule with magpie ctl history list, and raise --bytes or shorten --for",
     ),
     rising(
+        Kind::Qos0Overflow,
+        Warning,
+        "magpie_qos0_dropped_total",
+        "reason=\"overflow\"",
+        "QoS 0 messages were delivered but not stored for history and sinks, because a buffer was full: look for a slow partition or a user who floods it, or raise cluster.qos0_buffer_bytes",
+    ),
+    rising(
         Kind::SessionMessagesLost,
         Warning,
         "magpie_session_messages_lost_total",

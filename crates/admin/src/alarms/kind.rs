@@ -54,6 +54,7 @@ pub(crate) enum Kind {
     PartitionNoLeader,
     PayloadFileDamaged,
     PublishCheckFailing,
+    Qos0Overflow,
     ReloadFailed,
     ReplicaRolledBack,
     ReplicasDiffer,

@@ -138,6 +138,7 @@ mod tests {
                 created_ms: 0,
                 pause: None,
                 is_suspended: false,
+                stores_qos0: false,
             },
             is_complete: true,
             complete_partitions: 1,

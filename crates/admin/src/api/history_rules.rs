@@ -33,8 +33,8 @@ pub(super) fn routes() -> Vec<Route> {
                 "Keep the QoS 1 and 2 messages of a topic filter, or change the limits of its rule. Lower limits delete the history beyond them.",
             )
             .parameter("filter", "The topic filter.")
-            .response(200, "The rule is in force: history keeps the matching QoS 1 and 2 messages from now on, except those in `direct_filters`.")
-            .response(409, "The cluster has 32 rules, or its data format is below 4, or below 5 for `edit_within_s`, or below 6 for `announce_erasures`, or below 7 for `user_bytes_per_day`."),
+            .response(200, "The rule is in force: history keeps the matching QoS 1 and 2 messages from now on, except those in `direct_filters`. With `qos0`, it keeps the QoS 0 messages too.")
+            .response(409, "The cluster has 32 rules, or its data format is below 4, or below 5 for `edit_within_s`, or below 6 for `announce_erasures`, or below 7 for `user_bytes_per_day`, or below 8 for `qos0`."),
         Route::delete("/history-rules/{filter}", remove)
             .scopes(&[Admin])
             .audited("history.remove")
@@ -69,6 +69,9 @@ pub struct HistoryRule {
     /// Whether an erasure publishes a notice, so that devices can remove their copies.
     #[serde(default)]
     pub announce_erasures: bool,
+    /// Whether it also keeps the QoS 0 messages, each at most once.
+    #[serde(default)]
+    pub qos0: bool,
     /// The bytes that one user may add to each partition's history per day; 0 for no limit.
     #[serde(default)]
     pub user_bytes_per_day: u64,
@@ -97,6 +100,9 @@ pub struct HistoryLimits {
     /// Makes each erasure publish a notice, so that devices can remove their copies. By default false for a new rule, and unchanged for an existing
     /// one.
     pub announce_erasures: Option<bool>,
+    /// Also keeps the QoS 0 messages, each at most once. By default false for a new rule, and
+    /// unchanged for an existing one. Those that are stored stay when it is set to false.
+    pub qos0: Option<bool>,
     /// The bytes that one user may add to each partition's history per day, 1 KiB to 1 PiB; 0 for
     /// no limit. By default 0 for a new rule, and unchanged for an existing one.
     pub user_bytes_per_day: Option<u64>,
@@ -167,6 +173,7 @@ impl HistoryLimits {
             created_ms: 0,
             edit_within_s: 0,
             announces_erasures: false,
+            stores_qos0: false,
             user_bytes_per_day: 0,
         });
         magpie_state::HistoryRule {
@@ -174,6 +181,7 @@ impl HistoryLimits {
             bytes_max: self.bytes_max.unwrap_or(known.bytes_max),
             edit_within_s: self.edit_within_s.unwrap_or(known.edit_within_s),
             announces_erasures: self.announce_erasures.unwrap_or(known.announces_erasures),
+            stores_qos0: self.qos0.unwrap_or(known.stores_qos0),
             user_bytes_per_day: self.user_bytes_per_day.unwrap_or(known.user_bytes_per_day),
             ..known
         }
@@ -209,13 +217,18 @@ impl HistoryLimits {
 
 /// The limits of a rule, as a request has them.
 pub(super) fn limits_of(rule: &magpie_state::HistoryRule) -> Value {
-    json!({
+    let mut limits = json!({
         "for_s": rule.retention_s,
         "bytes_max": rule.bytes_max,
         "edit_within_s": rule.edit_within_s,
         "announce_erasures": rule.announces_erasures,
         "user_bytes_per_day": rule.user_bytes_per_day,
-    })
+    });
+    // The import of an older release refuses a dump that has this field.
+    if rule.stores_qos0 {
+        limits["qos0"] = json!(true);
+    }
+    limits
 }
 
 pub(super) fn change_to(cluster: &Cluster, rule: &magpie_state::HistoryRule) -> HistoryChange {
@@ -257,6 +270,9 @@ fn describe(cluster: &Cluster, rule: &magpie_state::HistoryRule) -> HistoryRule 
     if rule.edit_within_s > rule.retention_s {
         warnings.push("the edit window is longer than the retention period, and only messages in history can be edited".to_owned());
     }
+    if rule.stores_qos0 && rule.edit_within_s > 0 {
+        warnings.push("QoS 0 messages are delivered without their ids, so a device that keeps a copy of a chat may lack those in history".to_owned());
+    }
     warnings.extend(disk_warning(cluster));
     HistoryRule {
         filter: rule.filter.as_str().to_owned(),
@@ -264,6 +280,7 @@ fn describe(cluster: &Cluster, rule: &magpie_state::HistoryRule) -> HistoryRule 
         bytes_max: rule.bytes_max,
         edit_within_s: rule.edit_within_s,
         announce_erasures: rule.announces_erasures,
+        qos0: rule.stores_qos0,
         user_bytes_per_day: rule.user_bytes_per_day,
         created_ms: rule.created_ms,
         bytes: None,
@@ -359,7 +376,7 @@ pub(super) fn bypass_warnings(cluster: &Cluster, filter: &TopicFilter) -> Vec<St
     let direct = cluster.direct.filters().into_iter();
     let warning = |direct: TopicFilter| {
         format!(
-            "messages to \"{}\" use the direct class (direct_filters) and are not stored in the log, so they are left out",
+            "QoS 1 and 2 messages to \"{}\" use the direct class (direct_filters) and are not stored in the log, so they are left out",
             direct.as_str()
         )
     };

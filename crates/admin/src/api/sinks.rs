@@ -37,18 +37,18 @@ pub(super) fn routes() -> Vec<Route> {
             .audited("sink.add")
             .doc("addSink", "Add a sink. It needs `filters` and `url`. The node tries the destination first.")
             .parameter("name", NAME)
-            .response(201, "The sink gets the matching QoS 1 and 2 messages from now on, except those in `direct_filters`.")
+            .response(201, "The sink gets the matching QoS 1 and 2 messages from now on, except those in `direct_filters`. With `qos0`, it gets the QoS 0 messages too.")
             .response(409, "The name is taken, the cluster has 16 sinks, or its data format is too old for the sink.")
             .response(422, PROBE_FAILED),
         Route::put("/sinks/{name}", set)
             .scopes(&[Admin])
             .body_bytes_max(LIST_BYTES_MAX)
             .audited("sink.set")
-            .doc("changeSink", "Change the secrets, the destination or the budget of a sink. Fields that are left out keep their values, and a paused sink stays paused.")
+            .doc("changeSink", "Change the secrets, the destination, the budget or `qos0` of a sink. Fields that are left out keep their values, and a paused sink stays paused.")
             .parameter("name", NAME)
             .response(200, "The sink continues with its backlog.")
             .response(404, ABSENT)
-            .response(409, "The cluster's data format is too old for the new destination.")
+            .response(409, "The cluster's data format is too old for the new destination, or for `qos0`.")
             .response(422, PROBE_FAILED),
         Route::post("/sinks/{name}/pause", pause)
             .scopes(&[Admin])
@@ -98,6 +98,9 @@ pub struct Sink {
     pub name: String,
     /// The topic filters of its messages.
     pub filters: Vec<String>,
+    /// Whether it also gets the QoS 0 messages.
+    #[serde(default)]
+    pub qos0: bool,
     /// The destination, with `...` in place of its query.
     pub url: String,
     /// The most messages in one request; null: one event per HTTP request, or 1,000 messages for Kafka and MQTT.
@@ -164,7 +167,8 @@ pub struct Sink {
     pub dead_letters: u64,
     /// The messages that it has missed while it was suspended.
     pub missed: u64,
-    /// The matching QoS 0 and direct messages, which no sink sends. Each node counts them from its start.
+    /// The matching QoS 0 and direct messages that it has not sent. With `qos0`, it skips no QoS 0
+    /// message. Each node counts them from its start.
     #[serde(default)]
     pub skipped: u64,
     /// The last failure, which may be over; null if none is known.
@@ -254,6 +258,7 @@ async fn set(
     let update = SinkUpdate {
         destination,
         bytes_max: settings.bytes_max,
+        stores_qos0: settings.qos0,
     };
     cluster.sinks.update(&name, update).await.map_err(refusal)?;
     changed(cluster, &name, &settings).await
@@ -334,7 +339,7 @@ async fn changed(
 ) -> Result<(Extension<Details>, Json<Sink>), ApiError> {
     let sink = describe_one(cluster, name).await?;
     let details = json!({
-        "filters": sink.filters, "url": sink.url, "bytes_max": sink.bytes_max, "from": settings.from, "credentials_set": settings.credentials(),
+        "filters": sink.filters, "qos0": sink.qos0, "url": sink.url, "bytes_max": sink.bytes_max, "from": settings.from, "credentials_set": settings.credentials(),
     });
     Ok((Extension(Details(details)), Json(sink)))
 }
@@ -414,6 +419,7 @@ fn describe(cluster: &Cluster, status: SinkStatus, skipped: u64) -> Sink {
     Sink {
         name: sink.name,
         filters: sink.filters,
+        qos0: sink.stores_qos0,
         url: destination.url,
         batch: destination.batch,
         secret_count: destination.secrets,

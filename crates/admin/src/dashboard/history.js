@@ -3,12 +3,12 @@
 import { PERIODS, SIZES, amount, amountOf } from './amounts.js';
 import { ask, one } from './api.js';
 import { dialog } from './dialog.js';
-import { field, make } from './dom.js';
+import { field, make, tick } from './dom.js';
 import { list } from './list.js';
 import { adminButton, isAdmin } from './login.js';
 import { bytes, moment, span } from './words.js';
 
-/** @typedef {{ filter: string, for_s: number, bytes_max: number, user_bytes_per_day?: number, bytes: number | null, complete_from_ms: number | null, warnings: string[] }} Rule */
+/** @typedef {{ filter: string, for_s: number, bytes_max: number, user_bytes_per_day?: number, qos0?: boolean, bytes: number | null, complete_from_ms: number | null, warnings: string[] }} Rule */
 
 const NEW_RULE = { for_s: 30 * 86_400, bytes_max: 10 * 2 ** 30 };
 
@@ -24,7 +24,7 @@ export function show(main, { query, signal }) {
     signal,
     actions: [act('Add a rule', () => edit(NEW_RULE), { class: 'main' })],
     columns: [
-      { title: 'Topic filter', cell: (rule) => make('div', {}, make('span', { class: 'mono' }, rule.filter), warnings(rule)) },
+      { title: 'Topic filter', cell: (rule) => make('div', {}, make('span', { class: 'mono' }, rule.filter), qos0Note(rule), warnings(rule)) },
       { title: 'Kept for', is: 'brief', cell: (rule) => span(rule.for_s) },
       { title: 'Size', is: 'n', cell: (rule) => bytes(rule.bytes) },
       { title: 'Budget', is: 'n', cell: (rule) => bytes(rule.bytes_max) },
@@ -38,7 +38,7 @@ export function show(main, { query, signal }) {
     empty: 'There are no history rules.',
     load: async () => ({ rows: (await ask('history-rules', { signal })).rules }),
   });
-  const about = make('p', { class: 'soft' }, 'A rule keeps the QoS 1 and 2 messages of a topic filter. Sizes are those of one copy. ',
+  const about = make('p', { class: 'soft' }, 'A rule keeps the QoS 1 and 2 messages of a topic filter, and optionally those of QoS 0. Sizes are those of one copy. ',
     isAdmin() && make('a', { href: '#/messages' }, 'Browse a topic'));
   main.append(make('h1', {}, 'History'), about, rules.element);
 }
@@ -48,11 +48,16 @@ export function warnings(item) {
   return item.warnings.map((text) => make('div', { class: 'warn' }, `Warning: ${text}.`));
 }
 
+/** @param {{ qos0?: boolean }} item A rule or a sink. */
+export function qos0Note(item) {
+  return item.qos0 === true && make('div', { class: 'soft' }, 'With QoS 0 messages');
+}
+
 /**
  * Adds a rule, or changes its limits.
  * @param {Partial<Rule>} rule
  */
-function edit({ filter, for_s: period, bytes_max: budget, user_bytes_per_day: quota = 0 }) {
+function edit({ filter, for_s: period, bytes_max: budget, user_bytes_per_day: quota = 0, qos0 = false }) {
   const isNew = filter === undefined;
   return dialog({
     title: isNew ? 'Add a history rule' : `Edit the history rule ${filter}`,
@@ -65,14 +70,16 @@ function edit({ filter, for_s: period, bytes_max: budget, user_bytes_per_day: qu
       amount('Budget', 'budget', budget, SIZES),
       amount('Daily quota', 'quota', quota, SIZES),
       make('p', { class: 'soft' }, 'One user may add this much to each partition per day. 0 means no quota.'),
+      tick('Also keep QoS 0 messages', { name: 'qos0', checked: qos0 }),
     ],
     yes: isNew ? 'Add' : 'Save',
     submit: async (given) => {
       // The request would replace that rule's limits, and might delete its history.
       if (isNew && (await ask('history-rules')).rules.some((rule) => rule.filter === given.filter)) throw new Error('This filter has a rule already. Edit that one.');
       const body = { for_s: amountOf(given, 'period'), bytes_max: amountOf(given, 'budget') };
-      // A load balancer may choose a node of an older release, which refuses this field.
+      // A load balancer may choose a node of an older release, which refuses these fields.
       if (amountOf(given, 'quota') !== quota) body.user_bytes_per_day = amountOf(given, 'quota');
+      if (given.qos0 !== qos0) body.qos0 = given.qos0;
       return ask(one('history-rules', filter ?? given.filter), { method: 'PUT', body });
     },
   });

@@ -46,6 +46,7 @@ export function edit(sink = NEW_SINK) {
     fields: [
       isNew && field('Name', { name: 'name', required: true, maxlength: 64, autofocus: true }),
       isNew && field('Topic filters', { name: 'filters', required: true, lines: 2, placeholder: 'chat/#', hint: 'One per line.' }),
+      tick('Also send QoS 0 messages', { name: 'qos0', checked: sink.qos0 }),
       field('URL', { name: 'url', required: true, value: sink.url, hint: 'http://, https://, kafka://HOST:PORT,…/TOPIC, mqtt:// or mqtts://', input: (event) => showFieldsFor(event.target.value) }),
       http,
       kafka,
@@ -109,8 +110,9 @@ function settings(given, sink) {
     // The URL that is shown lacks its query.
     url: given.url === sink.url ? undefined : given.url.trim(),
     batch: Number(given.batch),
-    // A node of an earlier release does not know this field.
+    // A node of an earlier release does not know these two fields.
     rate: given.rate || sink.rate ? Number(given.rate) : undefined,
+    qos0: given.qos0 === Boolean(sink.qos0) ? undefined : given.qos0,
     bytes_max: amountOf(given, 'budget'),
     timeout_ms: given.timeout ? Math.round(given.timeout * 1000) : undefined,
     ca: given.ca.trim() || undefined,

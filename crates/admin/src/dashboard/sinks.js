@@ -3,7 +3,7 @@
 import { ask, every, one } from './api.js';
 import { dialog } from './dialog.js';
 import { button, make } from './dom.js';
-import { warnings } from './history.js';
+import { qos0Note, warnings } from './history.js';
 import { list } from './list.js';
 import { edit } from './sink.js';
 import { ago, bytes, count, some, span } from './words.js';
@@ -26,7 +26,7 @@ export function show(main, { query, signal }) {
     signal,
     actions: [act('Add a sink', () => edit(), { class: 'main' })],
     columns: [
-      { title: 'Sink', is: 'wide', cell: (sink) => make('div', {}, make('b', {}, sink.name), make('div', { class: 'mono' }, `${sink.filters.join(', ')} → ${sink.url}`), warnings(sink)) },
+      { title: 'Sink', is: 'wide', cell: (sink) => make('div', {}, make('b', {}, sink.name), make('div', { class: 'mono' }, `${sink.filters.join(', ')} → ${sink.url}`), qos0Note(sink), warnings(sink)) },
       { title: 'State', is: 'wide', cell: state },
       { title: 'Lag', is: 'n', cell: lag },
       { title: 'Backlog', is: 'n', cell: (sink) => twoLines(bytes(sink.backlog_bytes), `of ${bytes(sink.bytes_max)}`) },
@@ -42,7 +42,7 @@ export function show(main, { query, signal }) {
     empty: 'There are no sinks.',
     load: async () => ({ rows: (await ask('sinks', { signal })).sinks }),
   });
-  main.append(make('h1', {}, 'Sinks'), make('p', { class: 'soft' }, 'A sink sends the QoS 1 and 2 messages of its topic filters to a webhook, to Kafka or to another MQTT broker.'), sinks.element);
+  main.append(make('h1', {}, 'Sinks'), make('p', { class: 'soft' }, 'A sink sends the QoS 1 and 2 messages of its topic filters, and optionally those of QoS 0, to a webhook, to Kafka or to another MQTT broker.'), sinks.element);
   // A refresh under a dialog would replace the button that the focus returns to.
   setTimeout(() => every(REFRESH_MS, signal, () => document.querySelector('dialog[open]') || sinks.show()), REFRESH_MS);
 }

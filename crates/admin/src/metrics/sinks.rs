@@ -17,7 +17,7 @@ pub(super) fn describe() {
     );
     describe_counter!(
         "magpie_sink_skipped_total",
-        "QoS 0 and direct messages that this node has accepted, which match a sink's filters but are not sent."
+        "QoS 0 and direct messages that this node has accepted, which match a sink's filters but are not sent. A sink with qos0 skips no QoS 0 message."
     );
     describe_gauge!(
         "magpie_sink_lag_messages",

@@ -1,12 +1,13 @@
 //! Works out which messages a reader of history may miss, from the replicated extents of the rules.
 
 use magpie_codec::TopicFilter;
-use magpie_history::Span;
+use magpie_history::{Entry, Span};
 use magpie_partitions::proto;
 use magpie_state::partition::{HistoryExtent, HistoryGap};
 use magpie_state::{HistoryRule, Position};
 
 use super::window::HistoryWindow;
+use crate::replica::{RuleSeries, archived_of};
 
 /// The messages that one rule keeps in a partition, of those that match it.
 #[derive(Debug, Clone)]
@@ -47,6 +48,18 @@ pub(crate) struct Completeness {
 /// The time before which the messages of a rule have expired.
 pub(crate) const fn expired_ms(rule: &HistoryRule, now_ms: u64) -> u64 {
     now_ms.saturating_sub(rule.retention_s.saturating_mul(1000))
+}
+
+impl RuleSeries {
+    /// Whether the rule keeps an entry of history at `now_ms`. The entry may come from the files of
+    /// another rule.
+    pub(crate) fn keeps(&self, entry: &Entry<'_>, topic: &str, now_ms: u64) -> bool {
+        let index = Position(entry.position).index();
+        index > self.extent.floor.index
+            && entry.time_ms >= expired_ms(&self.rule, now_ms)
+            && (!archived_of(entry).is_qos0() || self.qos0.contains(index))
+            && self.rule.filter.matches_text(topic)
+    }
 }
 
 impl Completeness {
@@ -159,6 +172,7 @@ mod tests {
             created_ms: 5,
             edit_within_s: 0,
             announces_erasures: false,
+            stores_qos0: false,
             user_bytes_per_day: 0,
         };
         let extent = HistoryExtent {

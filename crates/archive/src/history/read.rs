@@ -17,10 +17,10 @@ use magpie_state::{LogMessage, NodeId, PartitionId, Position};
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::completeness::{Completeness, HistoryRange, expired_ms};
+use super::completeness::{Completeness, HistoryRange};
 use super::repair::cursor_at;
 use super::window::HistoryWindow;
-use super::{History, blocking};
+use super::{History, backwards, blocking};
 use crate::replica::serve::{archive_of, follow};
 use crate::replica::{RuleSeries, archived_of};
 
@@ -71,7 +71,7 @@ pub struct HistorySelection {
     pub windows: Vec<HistoryWindow>,
     /// If not empty, only the rules with these ids count, and the page has their [`ranges`](HistoryPage::ranges).
     pub rules: Vec<u64>,
-    /// For a chat list: leaves out quiet messages, and ends after a few that are left out. Every replica knows this and the next fields from data
+    /// For a chat list: leaves out quiet and QoS 0 messages, and ends after a few that are left out. Every replica knows this and the next fields from data
     /// format 5 on.
     pub is_for_chats: bool,
     /// Leaves out the messages of this user.
@@ -364,12 +364,14 @@ impl Reader {
             .ok()
             .filter(|it| it.is_exact() || !wanted.is_newest_first);
         let filter = filter.ok_or(magpie_history::Error::Malformed)?;
-        let rules: Vec<_> = self
+        let mut rules: Vec<_> = self
             .rules
             .iter()
             .filter(|it| wanted.rules.is_empty() || wanted.rules.contains(&it.rule.id))
             .filter(|it| it.rule.filter.overlaps(&filter))
             .collect();
+        // A search for one message takes the first series that covers its position.
+        rules.sort_by_key(|it| it.qos0.is_empty());
         let views: Vec<View> = rules.iter().map(|it| it.series.view()).collect();
         let floor_of = |it: &RuleSeries| Position::end_of(it.extent.floor.index).0;
         if (rules.iter().zip(&views)).any(|(it, view)| view.span().above > floor_of(it)) {
@@ -399,11 +401,7 @@ impl Reader {
                 && filter.matches_text(topic)
         };
         let is_kept = |entry: &Entry<'_>, topic: &str| {
-            rules.iter().any(|it| {
-                entry.position > floor_of(it)
-                    && entry.time_ms >= expired_ms(&it.rule, self.now_ms)
-                    && it.rule.filter.matches_text(topic)
-            })
+            rules.iter().any(|it| it.keeps(entry, topic, self.now_ms))
         };
         let (mut block, mut count, mut visits) = (BlockWriter::default(), 0, 0);
         let visits_max = match wanted.is_for_chats {
@@ -441,7 +439,7 @@ impl Reader {
                 let is_left_out = match wanted.edits_of {
                     Some(original) => !archived.is_version_of(Position(original)),
                     None if wanted.skips_ordinary => !archived.may_amend(),
-                    None => wanted.is_for_chats && archived.is_quiet(),
+                    None => wanted.is_for_chats && (archived.is_quiet() || archived.is_qos0()),
                 };
                 let has_expired = archived.has_expired(self.now_ms);
                 if (wanted.is_for_chats || is_left_out)
@@ -479,8 +477,9 @@ impl Reader {
                         return ControlFlow::Break(cursor_at(found));
                     }
                 }
-            } else if entry.is_some() {
-                // The replicated floor lags behind the retention period.
+            } else if entry.is_some_and(|it| !archived_of(it).is_qos0()) {
+                // The replicated floor lags behind the retention period. It promises nothing about
+                // QoS 0 messages, which may expire before the others of their topic.
                 completeness.floor = completeness.floor.max(Position(found.position));
             }
             match visits >= visits_max {
@@ -498,7 +497,7 @@ impl Reader {
             span.upto = span
                 .upto
                 .min(after.map_or(u64::MAX, |(_, position)| position.saturating_sub(1)));
-            newest_first(&views, filter.filter().as_bytes(), span, visit)
+            backwards::read(&rules, &views, filter.filter().as_bytes(), span, visit)
         } else {
             let (topics, from_ms) = (topics_of(&filter), wanted.from_ms);
             scan(

@@ -81,6 +81,7 @@ mod tests {
             created_ms: 0,
             pause: None,
             is_suspended: false,
+            stores_qos0: false,
         }];
         let letter_of = |message| {
             let event = Event {

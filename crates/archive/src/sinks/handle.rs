@@ -38,6 +38,8 @@ pub struct NewSink {
     pub dead_letter_topic: Option<String>,
     /// Its first message.
     pub start: SinkStart,
+    /// Whether it gets the QoS 0 messages too.
+    pub stores_qos0: bool,
 }
 
 impl NewSink {
@@ -56,6 +58,8 @@ pub struct SinkUpdate {
     pub destination: Option<Destination>,
     /// The budget of its backlog.
     pub bytes_max: Option<u64>,
+    /// Whether it collects the QoS 0 messages from now on.
+    pub stores_qos0: Option<bool>,
 }
 
 /// Why a sink was not added or changed.
@@ -188,6 +192,9 @@ impl Sinks {
         if !self.control.allows(Requirement::SINKS.version) {
             return Err(Error::TooNew(Requirement::SINKS).into());
         }
+        if new.stores_qos0 && !self.control.allows(Requirement::STORED_QOS0.version) {
+            return Err(Error::TooNew(Requirement::STORED_QOS0).into());
+        }
         check_name(&new.name)?;
         let filters = parse_filters(&new.filters)?;
         check_budget(new.bytes_max)?;
@@ -235,12 +242,13 @@ impl Sinks {
                 created_ms: self.partitions.clock.now_ms(),
                 pause: None,
                 is_suspended: false,
+                stores_qos0: new.stores_qos0,
             };
             self.change_sinks(SinkChange::Add(Box::new(sink))).await
         })
     }
 
-    /// Changes a sink's destination or budget. A paused or suspended sink stays so.
+    /// Changes a sink's destination, budget or option `qos0`. A paused or suspended sink stays so.
     ///
     /// # Errors
     /// See [`SinkError`].
@@ -250,10 +258,13 @@ impl Sinks {
             if let Some(destination) = &update.destination {
                 self.check_destination(destination)?;
             }
+            // An older cluster has no sink with the option, and does not know the field.
+            let is_known = self.control.allows(Requirement::STORED_QOS0.version);
             let change = |id| SinkChange::Update {
                 id,
                 destination: update.destination.map(|it| SinkDestination(it.to_bytes())),
                 bytes_max: update.bytes_max,
+                stores_qos0: update.stores_qos0.filter(|is_on| *is_on || is_known),
             };
             self.change_sink(name, change).await
         })

@@ -5,16 +5,15 @@ use std::sync::Arc;
 
 use magpie_codec::{ClusterMark, MessageId, TopicName};
 use magpie_failpoint::Size;
-use magpie_history::{Entry, Error, Found, Selection, Span, Topics, View, scan};
+use magpie_history::{Entry, Error, Selection, Span, Topics, View, scan};
 use magpie_sink::{BATCH_BYTES, Event};
 use magpie_state::partition::{PartitionState, SinkCursor, SinkWindow};
 use magpie_state::{HistoryRule, PartitionId, Position, SinkStart};
 
 use super::dead_letter;
 use super::outlet::Outlet;
-use crate::history::completeness::expired_ms;
 use crate::history::read::topics_of;
-use crate::replica::{Archive, RuleSeries, archived_of};
+use crate::replica::{Archive, archived_of};
 
 /// A page has up to this many messages, rounded up to whole batches, and about [`BATCH_BYTES`].
 const PAGE_MESSAGES: Size<usize> = Size::new(2000, "sink page", 2);
@@ -117,14 +116,11 @@ impl PageReader {
         let mut rules = self.archive.rules();
         rules.retain(|it| filters.iter().any(|filter| it.rule.filter.overlaps(filter)));
         let views: Vec<View> = rules.iter().map(|it| it.series.view()).collect();
-        let is_wanted = |entry: &Found<'_>| {
+        let is_wanted = |entry: &Entry<'_>| {
             let topic = std::str::from_utf8(entry.topic).unwrap_or_default();
-            let keeps = |it: &RuleSeries| {
-                Position(entry.position).index() > it.extent.floor.index
-                    && entry.time_ms >= expired_ms(&it.rule, now_ms)
-                    && it.rule.filter.matches_text(topic)
-            };
-            filters.iter().any(|it| it.matches_text(topic)) && rules.iter().any(keeps)
+            (self.outlet.sink.stores_qos0 || !archived_of(entry).is_qos0())
+                && filters.iter().any(|it| it.matches_text(topic))
+                && rules.iter().any(|it| it.keeps(entry, topic, now_ms))
         };
         let selection = Selection {
             topics: match &filters[..] {
@@ -145,7 +141,7 @@ impl PageReader {
         views: &[View],
         upto: u64,
         selection: Selection<'_>,
-        is_wanted: impl Fn(&Found<'_>) -> bool,
+        is_wanted: impl Fn(&Entry<'_>) -> bool,
     ) -> Result<Page, Error> {
         let SinkCursor { done, window } = &self.cursor;
         let selection = Selection {
@@ -171,7 +167,7 @@ impl PageReader {
         );
         let (mut bytes, mut visits) = (0, 0);
         let end = scan(views, selection, |found| {
-            let entry = is_wanted(found).then(|| found.entry()).flatten();
+            let entry = found.entry().filter(&is_wanted);
             let due = entry.filter(|it| !archived_of(it).has_expired(now_ms));
             match due.map(|entry| self.event_of(&entry)) {
                 Some(Err(error)) => return ControlFlow::Break(Err(error)),

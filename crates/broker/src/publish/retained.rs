@@ -5,7 +5,7 @@
 
 use magpie_cluster::{Cluster, RetainedSlot, RetainedWrite};
 use magpie_codec::TopicName;
-use magpie_state::{EncodedRecords, PartitionId, PublishHead};
+use magpie_state::{EncodedRecords, PartitionId, PublishHead, Reach};
 
 use super::{Outgoing, Publisher, Submitting};
 
@@ -18,7 +18,7 @@ impl Publisher {
             epoch: self.epoch,
             qos: outgoing.qos,
             retain: true,
-            retain_only: true,
+            reach: Reach::RetainedOnly,
             dedup: None,
             key: None,
             owner,

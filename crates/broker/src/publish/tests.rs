@@ -48,7 +48,11 @@ fn a_burst_makes_one_submission_per_partition() {
     let mut publisher = publisher();
     let order = [(3, "a"), (5, "b"), (3, "c"), (3, "d")];
     for (partition, topic) in order {
-        publisher.publish_replicated(PartitionId(partition), &outgoing(topic, b"x"), false);
+        publisher.publish_replicated(
+            PartitionId(partition),
+            &outgoing(topic, b"x"),
+            Reach::Subscribers,
+        );
     }
     let batches: Vec<_> = publisher
         .replicated
@@ -79,7 +83,7 @@ fn a_packet_id_is_released_where_its_last_message_is() {
             packet_id: Some(id),
             ..outgoing("a", b"x")
         };
-        publisher.publish_replicated(PartitionId(partition), &outgoing, false);
+        publisher.publish_replicated(PartitionId(partition), &outgoing, Reach::Subscribers);
     }
     assert_eq!(publisher.take_unreleased(id), Some(PartitionId(5)));
     assert_eq!(publisher.take_unreleased(id), None);
@@ -89,7 +93,11 @@ fn a_packet_id_is_released_where_its_last_message_is() {
 fn a_large_burst_makes_several_submissions_in_order() {
     let mut publisher = publisher();
     for _ in 0..10 {
-        publisher.publish_replicated(PartitionId(0), &outgoing("a", &[0; 100_000]), false);
+        publisher.publish_replicated(
+            PartitionId(0),
+            &outgoing("a", &[0; 100_000]),
+            Reach::Subscribers,
+        );
     }
     let counts: Vec<_> = publisher
         .replicated

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use magpie_archive::history::History;
 use magpie_archive::history::read::{HISTORY_LIMIT_MAX, HistorySelection};
-use magpie_codec::{Message, Text, TopicFilter, TopicName};
+use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
 use magpie_failpoint::Size;
 use magpie_partitions::index::PartitionIndex;
 use magpie_partitions::proto::Recipient;
@@ -150,9 +150,9 @@ impl Round {
                     .await;
                 let page = pages.ok()?.pop()?;
                 for stored in page.messages {
-                    if !filters[..at]
-                        .iter()
-                        .any(|it| it.matches(&stored.message.topic))
+                    let mut earlier = filters[..at].iter();
+                    if stored.qos > QoS::AtMostOnce
+                        && !earlier.any(|it| it.matches(&stored.message.topic))
                     {
                         let publish = Publish {
                             published_ms: stored.published_ms,

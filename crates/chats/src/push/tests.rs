@@ -3,7 +3,7 @@ use magpie_codec::{
     TopicName,
 };
 use magpie_partitions::proto;
-use magpie_state::{Epoch, Publish};
+use magpie_state::{Epoch, Publish, Reach};
 use serde_json::{Value, json};
 
 use super::recipients::Page;
@@ -18,7 +18,7 @@ fn publish(topic: &str, publisher: &'static str, payload: &[u8], expiry_s: Optio
         epoch: Epoch(1),
         qos: QoS::AtLeastOnce,
         retain: false,
-        retain_only: false,
+        reach: Reach::Subscribers,
         published_ms: 1000,
         dedup: None,
         key: None,

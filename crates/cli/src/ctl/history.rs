@@ -43,6 +43,10 @@ enum Command {
         /// Publish a notice of each erasure, so that devices can remove their copies; =false ends that. By default off for a new rule, and unchanged for an existing one
         #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         announce_erasures: Option<bool>,
+        /// Also keep the QoS 0 messages, each at most once; =false ends that. By default off for a
+        /// new rule, and unchanged for an existing one
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        qos0: Option<bool>,
         /// How much one user may add to each partition's history per day, such as 1MiB; 0 for no
         /// limit. By default 0 for a new rule, and unchanged for an existing one
         #[arg(long, value_name = "SIZE", value_parser = parse_size)]
@@ -74,6 +78,7 @@ impl HistoryArgs {
                 bytes,
                 edit_within_s,
                 announce_erasures,
+                qos0,
                 user_bytes_per_day,
                 yes,
             } => {
@@ -85,6 +90,7 @@ impl HistoryArgs {
                     bytes_max: *bytes,
                     edit_within_s: *edit_within_s,
                     announce_erasures: *announce_erasures,
+                    qos0: *qos0,
                     user_bytes_per_day: *user_bytes_per_day,
                 };
                 set(node, filter, &limits, json)
@@ -117,14 +123,20 @@ fn set(node: &NodeHttp, filter: &str, body: &HistoryLimits, json: bool) -> anyho
     let response = node.set_history_rule(not_empty(filter)?, body).send()?;
     let rule = response.parse()?;
     warn(&rule.filter, &rule.warnings);
-    match json {
-        true => println!("{response}"),
-        false => println!(
-            "QoS 1 and 2 messages to {} are kept {}; QoS 0 messages have no history",
-            escape(filter),
-            limits(&rule)
-        ),
+    if json {
+        println!("{response}");
+        return Ok(());
     }
+    let qos0 = if rule.qos0 {
+        "so are QoS 0 messages, each at most once"
+    } else {
+        "QoS 0 messages have no history"
+    };
+    println!(
+        "QoS 1 and 2 messages to {} are kept {}; {qos0}",
+        escape(filter),
+        limits(&rule)
+    );
     Ok(())
 }
 
@@ -142,6 +154,7 @@ fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         "EDIT WITHIN",
         "ERASURES",
         "USER PER DAY",
+        "QOS 0",
     ]);
     for rule in node.history_rules().read()?.rules {
         warn(&rule.filter, &rule.warnings);
@@ -154,6 +167,7 @@ fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
             &or_dash(edit_window(&rule)),
             &or_dash(rule.announce_erasures.then_some("announced")),
             &or_dash(quota(&rule)),
+            &or_dash(rule.qos0.then_some("kept")),
         ]);
     }
     print!("{table}");

@@ -48,7 +48,7 @@ enum Command {
         #[command(flatten)]
         options: Options,
     },
-    /// Change the secrets, the destination or the budget of a sink; the other settings and its backlog stay
+    /// Change the secrets, the destination, the budget or --qos0 of a sink; the other settings and its backlog stay
     ///
     /// To rotate a secret, set a file with the old and the new one, switch the receiver to the new one, and then set a file with only that.
     Set {
@@ -152,8 +152,13 @@ fn print(response: &Answer<Sink>, json: bool) -> anyhow::Result<()> {
         1 => ", signed with one secret",
         _ => ", signed with two secrets",
     };
+    let (levels, skipped) = if sink.qos0 {
+        ("0, 1 and 2", "the QoS 1 and 2 messages of")
+    } else {
+        ("1 and 2", "QoS 0 messages and")
+    };
     println!(
-        "the sink {} sends the QoS 1 and 2 messages of {} to {}{signed}; its backlog may take {}\nit skips QoS 0 messages and the topics in direct_filters; `magpie ctl sink list` counts them",
+        "the sink {} sends the QoS {levels} messages of {} to {}{signed}; its backlog may take {}\nit skips {skipped} the topics in direct_filters; `magpie ctl sink list` counts them",
         sink.name,
         escape(&sink.filters.join(", ")),
         escape(&sink.url),
@@ -230,6 +235,9 @@ fn print_notes(sink: &Sink) {
     }
     if let more @ 1.. = sink.blocking.len().saturating_sub(BLOCKING_SHOWN_MAX) {
         println!("{name} waits for {more} more messages in other partitions, which --json shows");
+    }
+    if sink.qos0 {
+        println!("{name} also gets QoS 0 messages, which are stored at most once");
     }
     if let Some(rate) = sink.rate {
         println!("{name} sends at most {rate} messages a second on each connection");

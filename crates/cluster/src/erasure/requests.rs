@@ -87,6 +87,9 @@ impl Eraser {
                     Vec::from_iter(self.partitions.all())
                 }
             };
+            // So may the copies of QoS 0 messages, but none that already has an id.
+            let is_settled =
+                matches!(erasure, Erasure::Message(..)) || self.qos0.settle(&partitions).await;
             let positions = self
                 .commit_erasure(&partitions, &erasure, self.partitions.clock.later_ms())
                 .await?;
@@ -111,7 +114,10 @@ impl Eraser {
                 )
             })?;
             let positions = partitions.into_iter().zip(positions).collect();
-            self.announce(&erasure, &topics, &positions).await
+            self.announce(&erasure, &topics, &positions).await?;
+            is_settled.then_some(()).ok_or(Error::Unknown(
+                "the erasure is committed, but a node may still store earlier QoS 0 messages; repeat the request",
+            ))
         })
     }
 

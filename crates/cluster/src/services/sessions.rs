@@ -135,6 +135,14 @@ impl proto::sessions_server::Sessions for SessionService {
         Ok(Response::new(proto::HideReply {}))
     }
 
+    async fn settle_qos0(
+        &self,
+        request: Request<proto::SettleQos0Request>,
+    ) -> Result<Response<proto::SettleQos0Reply>, Status> {
+        self.cluster.qos0.serve_settle(request.into_inner()).await?;
+        Ok(Response::new(proto::SettleQos0Reply {}))
+    }
+
     async fn passed(
         &self,
         request: Request<proto::PassedRequest>,

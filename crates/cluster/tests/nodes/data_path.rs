@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use magpie_cluster::{Direct, DirectOutcome, RetainedWrite, Submission, Submitted};
 use magpie_codec::{QoS, TopicFilter, TopicName};
-use magpie_state::{EncodedRecords, Epoch, PublishHead};
+use magpie_state::{EncodedRecords, Epoch, PublishHead, Reach};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -229,7 +229,11 @@ async fn the_newest_retained_message_stays_when_both_wait_for_room() {
         let head = PublishHead {
             qos,
             retain: true,
-            retain_only: qos == QoS::AtMostOnce,
+            reach: if qos == QoS::AtMostOnce {
+                Reach::RetainedOnly
+            } else {
+                Reach::Subscribers
+            },
             ..head(&publisher, Epoch(1))
         };
         let mut record = EncodedRecords::default();

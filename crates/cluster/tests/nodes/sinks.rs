@@ -36,6 +36,7 @@ fn sink(name: &str, filters: &[&str], receiver: &Receiver, batch: Option<u32>) -
         bytes_max: None,
         dead_letter_topic: None,
         start: SinkStart::Now,
+        stores_qos0: false,
     }
 }
 
@@ -403,7 +404,7 @@ async fn gone_or_many_rejections_pause_a_sink_without_a_loss() {
     }
     let update = SinkUpdate {
         destination: Some(new.destination(None)),
-        bytes_max: None,
+        ..SinkUpdate::default()
     };
     node.cluster.sinks.update("db", update).await.unwrap();
     node.cluster.sinks.resume("db").await.unwrap();
@@ -441,6 +442,7 @@ async fn a_sink_from_history_continues_with_new_messages_without_a_gap_or_a_dupl
             now_ms: wall_ms(),
             edit_within_s: 0,
             announces_erasures: false,
+            stores_qos0: false,
             user_bytes_per_day: 0,
         };
         node.cluster.history.change(change).await.unwrap();

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use magpie_cluster::{Attach, Cluster, Config, Detach, Fetch, Submission, Submitted};
 use magpie_codec::{Message, QoS, SubscriptionOptions, Text, TopicFilter, TopicName};
 use magpie_state::{
-    ClientId, Cursor, EncodedRecords, Epoch, Laggard, PartitionId, Position, PublishHead, Record,
-    StoredSubscription,
+    ClientId, Cursor, EncodedRecords, Epoch, Laggard, PartitionId, Position, PublishHead, Reach,
+    Record, StoredSubscription,
 };
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -34,7 +34,7 @@ async fn publish(node: &Node, messages: &[(String, String)]) {
                 epoch: Epoch(1),
                 qos: QoS::AtLeastOnce,
                 retain: false,
-                retain_only: false,
+                reach: Reach::Subscribers,
                 published_ms: 1,
                 dedup: None,
                 key: None,

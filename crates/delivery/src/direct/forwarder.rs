@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use magpie_codec::{TopicFilter, TopicName};
+use magpie_codec::{QoS, TopicFilter, TopicName};
 use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_partitions::interface::group_ids::CONTROL;
 use magpie_partitions::{Direct, DirectOutcome, Partitions, ShareTarget, TopicRoutes};
@@ -18,8 +18,8 @@ use smallvec::SmallVec;
 
 use crate::direct::link::{Links, Targets};
 
-/// Counts the topics of a batch of messages that no sink can receive.
-pub type CountSkipped = Arc<dyn Fn(&mut dyn Iterator<Item = &TopicName>) + Send + Sync>;
+/// Counts a batch of messages outside the replicated class for the sinks that skip them.
+pub type CountSkipped = Arc<dyn Fn(&mut dyn Iterator<Item = (&TopicName, QoS)>) + Send + Sync>;
 
 /// Routes messages of the direct class to other nodes. Cheap to clone.
 #[derive(Clone)]
@@ -67,7 +67,7 @@ impl Forwarder {
     ) {
         // The others are messages that a share group has redirected.
         let published = messages.iter().filter(|it| it.plain);
-        (self.count_skipped)(&mut published.map(|it| &it.message.topic));
+        (self.count_skipped)(&mut published.map(|it| (&it.message.topic, it.qos)));
         self.send(messages, done);
     }
 
@@ -132,6 +132,7 @@ impl Forwarder {
             TopicRoutes {
                 is_forwarded: nodes.iter().any(|node| *node != self.node)
                     || !state.sinks().sinks.is_empty(),
+                stores_qos0: state.qos0_filters().any(|filter| filter.matches(topic)),
                 local_shares: shares.map(Vec::into_boxed_slice),
             }
         })
@@ -230,7 +231,7 @@ impl Forwarder {
         self.links.depths()
     }
 
-    /// The filters of the direct class. Their messages bypass the logs, and so history and sinks.
+    /// The filters of the direct class. Their QoS 1 and 2 messages bypass the logs, and so history and sinks.
     #[must_use]
     pub fn filters(&self) -> Vec<TopicFilter> {
         let direct = self.filters.lock();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
 use magpie_partitions::Error;
-use magpie_state::{LogMessage, PartitionId, Publish, Record, Version};
+use magpie_state::{LogMessage, PartitionId, Publish, Reach, Record, Version};
 
 use super::Retained;
 
@@ -88,7 +88,7 @@ impl Retained {
             let publish = Publish {
                 qos: QoS::AtMostOnce,
                 retain: true,
-                retain_only: true,
+                reach: Reach::RetainedOnly,
                 ..Publish::from_broker(message)
             };
             if let Ok(filter) = TopicFilter::try_from(topic.as_str().to_owned()) {

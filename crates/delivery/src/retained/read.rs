@@ -14,7 +14,7 @@ use magpie_partitions::query::{
 };
 use magpie_partitions::{Error, proto};
 use magpie_state::partition::{PartitionState, Retained};
-use magpie_state::{LogMessage, PartitionId, Position, Publish};
+use magpie_state::{LogMessage, PartitionId, Position, Publish, Reach};
 use tonic::Status;
 
 /// Maximum number of messages in a page.
@@ -168,7 +168,7 @@ impl Page {
         let alive = messages.filter(|(_, publish)| !has_expired(publish, now_ms));
         let items: Vec<RetainedItem> = alive
             .map(|(position, publish)| RetainedItem {
-                is_direct: publish.retain_only,
+                is_direct: publish.reach == Reach::RetainedOnly,
                 item: LogMessage::new(partition, position, publish),
             })
             .collect();
@@ -246,7 +246,7 @@ mod tests {
             dedup: None,
             key: None,
             owner: None,
-            retain_only: false,
+            reach: Reach::Subscribers,
             message: Arc::new(Message {
                 topic: topic.clone(),
                 payload: vec![0; payload_bytes].into(),

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use magpie_codec::TopicName;
 use magpie_state::partition::{PartitionCommand, Queueable, Skip, queueable};
-use magpie_state::{LogMessage, PartitionId, Position, Record};
+use magpie_state::{LogMessage, PartitionId, Position};
 
 /// An entry with more messages probably has a subscriber on every node, so their topics are not checked.
 const TOPICS_CHECKED_MAX: u32 = 4;
@@ -40,17 +40,14 @@ impl Entry {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Refused(pub(crate) Vec<u32>);
 
-/// The messages of an entry, without refused and retain-only records.
+/// The messages of an entry that subscribers receive from the log, without the refused ones.
 pub(super) fn items(partition: PartitionId, entry: &Entry) -> Vec<LogMessage> {
     let Ok(PartitionCommand::Append(append)) = PartitionCommand::decode(&entry.command) else {
         return Vec::new();
     };
     let mut items = Vec::with_capacity((append.count as usize).min(append.records.len()));
-    for (ordinal, record) in (0..).zip(append.records()) {
-        let Record::Publish(publish) = record else {
-            continue;
-        };
-        if entry.refused.contains(ordinal) || publish.retain_only {
+    for (ordinal, publish) in append.deliverable() {
+        if entry.refused.contains(ordinal) {
             continue;
         }
         let place = match &entry.ordinals {
@@ -73,14 +70,10 @@ pub(super) fn is_awaited(command: &Bytes, has_subscriber: impl Fn(&TopicName) ->
     let Ok(PartitionCommand::Append(append)) = PartitionCommand::decode(command) else {
         return true;
     };
-    let is_awaited = |record| match record {
-        Record::Publish(publish) => has_subscriber(&publish.message.topic),
-        _ => true,
-    };
     append.has_control
         || append.stream.is_outbox()
         || append.count > TOPICS_CHECKED_MAX
-        || append.records().any(is_awaited)
+        || (append.deliverable()).any(|(_, it)| has_subscriber(&it.message.topic))
 }
 
 impl Refused {

@@ -12,8 +12,8 @@ use magpie_codec::{TopicFilter, TopicName};
 use magpie_partitions::proto;
 use magpie_raft::RaftGroup;
 use magpie_router::FilterMap;
+use magpie_state::PartitionId;
 use magpie_state::partition::{Append, PartitionCommand, PartitionState};
-use magpie_state::{PartitionId, Record};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -184,11 +184,8 @@ impl Served {
         };
         let mut records = BytesMut::new();
         let (mut kept, mut ordinals) = (0, Vec::new());
-        for (ordinal, record) in (0..).zip(append.records()) {
-            let Record::Publish(publish) = record else {
-                continue;
-            };
-            if entry.refused.0.contains(&ordinal) || publish.retain_only {
+        for (ordinal, publish) in append.deliverable() {
+            if entry.refused.0.contains(&ordinal) {
                 continue;
             }
             if self.wants(&publish.message.topic) {

@@ -119,7 +119,7 @@ impl Inbox {
         let mut has_any = false;
         for (mut delivery, was_held) in all {
             has_any = true;
-            // History has only messages with a stamp: those of QoS 1 and 2.
+            // A replay replaces only messages with a stamp: those of QoS 1 and 2.
             let (Origin::Log(partition, position), Some(stamp)) =
                 (delivery.token.into(), delivery.message.stamp)
             else {

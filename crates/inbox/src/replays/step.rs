@@ -4,7 +4,7 @@ use std::mem;
 
 use magpie_codec::QoS;
 use magpie_session::{Delivery, Session};
-use magpie_state::{ClientId, PartitionId, ReplayCursor};
+use magpie_state::{ClientId, LogMessage, PartitionId, ReplayCursor};
 
 use super::read::Purpose;
 use super::{ReplayPart, ReplayRead, Replays, Running, Step, Track};
@@ -184,6 +184,7 @@ impl Replays {
         deliveries: &mut Vec<Delivery>,
     ) {
         let (number, partition, parity) = (part.number, part.cursor.partition, self.step.parity);
+        let is_resumed = self.step.is_resumed;
         let Some((Running { replay, tracks, .. }, at)) = self.find((number, partition)) else {
             return;
         };
@@ -210,9 +211,13 @@ impl Replays {
             && let Some(grant) = Grant::of([*state])
         {
             let notice = page.notice.iter().filter(|_| !is_noticed);
+            // QoS 0 messages are live from the SUBSCRIBE on, and no session records those it sent.
+            let may_have_arrived =
+                |it: &LogMessage| is_resumed || it.position > cursor.terms.live_above;
             // [MQTT-3.8.3-3]
             let items = page.items.iter().filter(|it| {
                 cursor.terms.allow(it.position, it.published_ms)
+                    && !(it.qos == QoS::AtMostOnce && may_have_arrived(it))
                     && !(state.options.no_local && it.publisher == *client)
             });
             deliveries.extend(

@@ -77,7 +77,7 @@ const OWN: &[(&str, &str)] = &[
         max_packet_size max_connect_size max_subscriptions_per_client publish_rate publish_bytes_rate publish_rate_policy \
         publish_bytes_count copy_per_subscription_id topic_levels check_payload_format server_reference response_information",
     ),
-    ("cluster", "slow_after log_hold"),
+    ("cluster", "slow_after log_hold qos0_buffer_bytes"),
     ("mailbox", "bytes_max"),
     ("publish_check", "token_file ca_file timeout concurrency"),
     (

@@ -155,6 +155,10 @@ pub struct ClusterSettings {
     /// counted in `magpie ctl sessions show` and in `magpie_session_messages_lost_total`. A session may exceed the limit for a while: it is checked
     /// about every ten seconds, while the client is offline, and only if the whole cluster has more than this queued.
     pub session_bytes_max: ByteSize,
+    /// Maximum size of the QoS 0 messages that wait on this node for one partition to store them
+    /// for history and sinks; at least 4KiB. One user can fill half of it. Further messages are
+    /// delivered but not stored. A node with little memory uses less.
+    pub qos0_buffer_bytes: ByteSize,
     /// Maximum number of unacknowledged messages per partition that are assigned to one member of a shared subscription. Further messages go to other
     /// members. If all members are at the limit, the group falls behind and its messages stay in the log.
     pub share_window: usize,
@@ -238,6 +242,7 @@ impl Default for ClusterSettings {
             keys_max: 4_000_000,
             outbox_bytes_max: ByteSize::mib(64),
             session_bytes_max: ByteSize::mib(256),
+            qos0_buffer_bytes: ByteSize::mib(8),
             share_window: 256,
             route_linger: Duration::from_secs(30),
             membership_routes_max: 256,

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use magpie_codec::{QoS, TopicFilter};
 use magpie_state::partition::{AppendAnswer, PartitionCommand, PartitionState};
 use magpie_state::{
-    Epoch, Erasure, Incarnation, NodeId, NodeIncarnation, Position, Publish, Record,
+    Epoch, Erasure, Incarnation, NodeId, NodeIncarnation, Position, Publish, Reach, Record,
 };
 
 use crate::kit::replicas::{Replica, Replicas, client, publish, publishes};
@@ -105,7 +105,9 @@ fn append(replicas: &mut Replicas, waiting: &mut Waiting, chance: &mut Chance) {
         let bytes = [10, 3000, 90_000][(chance.below(20) as usize).saturating_sub(17)];
         let payload = Bytes::from(vec![chance.below(256) as u8; bytes]);
         let mut publish = publish(from, topic, qos, payload);
-        publish.retain_only = chance.below(10) == 0;
+        if chance.below(10) == 0 {
+            publish.reach = Reach::RetainedOnly;
+        }
         batch.push(publish);
     }
     let records: Vec<Record> = batch.iter().cloned().map(Record::Publish).collect();
@@ -116,7 +118,7 @@ fn append(replicas: &mut Replicas, waiting: &mut Waiting, chance: &mut Chance) {
     for (ordinal, publish) in (0..).zip(batch) {
         let is_refused = publish.client == client("fenced");
         assert_eq!(outcome.refused.contains(&ordinal), is_refused);
-        if !is_refused && publish.qos != QoS::AtMostOnce && !publish.retain_only {
+        if !is_refused && publish.qos != QoS::AtMostOnce && publish.reach == Reach::Subscribers {
             let position = Position::at(index, ordinal);
             waiting.messages.push((position, publish));
         }

@@ -125,6 +125,8 @@ pub struct Direct {
 pub struct TopicRoutes {
     /// Another node has a non-shared subscriber, or a sink may have to count the message as skipped.
     pub is_forwarded: bool,
+    /// A history rule or a sink stores the topic's QoS 0 messages.
+    pub stores_qos0: bool,
     /// The matching share groups, if all their members are on this node. Otherwise a node must be chosen for each message.
     pub local_shares: Option<Box<[TopicFilter]>>,
 }

@@ -14,8 +14,8 @@ use magpie_state::partition::{
     Append, AppendAnswer, PartitionAnswer, PartitionCommand, PartitionState,
 };
 use magpie_state::{
-    ClientId, ClusterId, Epoch, Incarnation, NodeId, NodeIncarnation, Position, Publish, Record,
-    Version,
+    ClientId, ClusterId, Epoch, Incarnation, NodeId, NodeIncarnation, Position, Publish, Reach,
+    Record, Version,
 };
 use magpie_storage::{GroupId, Log, MemoryStore, Options, PayloadDir, RealDisk};
 use tokio::net::TcpListener;
@@ -240,7 +240,7 @@ pub(crate) fn publish(from: &str, topic: &str, qos: QoS, payload: Bytes) -> Publ
         epoch: Epoch(1),
         qos,
         retain: false,
-        retain_only: false,
+        reach: Reach::Subscribers,
         published_ms: 1,
         dedup: None,
         key: None,

@@ -14,9 +14,11 @@ use super::sessions::{AttachError, Ending, NewConnection, SubscribeError, Supers
 use super::share_groups::{Joining, ShareMemberId, TooLarge};
 use super::streams::Sequence;
 
-use crate::record::skim;
+use crate::record::{is_archive_only, skim};
 use crate::wire::{Wire, finish, read, read_bool, read_u32, read_u64};
-use crate::{DecodeError, Epoch, Erasure, NodeIncarnation, Position, Record, Version};
+use crate::{
+    DecodeError, Epoch, Erasure, NodeIncarnation, Position, Publish, Reach, Record, Version,
+};
 
 /// A batch of records, number `seq` of its stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +41,25 @@ impl Append {
     pub fn records(&self) -> impl Iterator<Item = Record> {
         let mut rest = self.records.clone();
         (0..self.count).map_while(move |_| Record::decode(&mut rest).ok())
+    }
+
+    /// Decodes the messages that subscribers receive from the log, each with its ordinal. As for
+    /// [`records`](Self::records), the batch must be applied.
+    pub fn deliverable(&self) -> impl Iterator<Item = (u32, Publish)> {
+        let mut rest = self.records.clone();
+        let records = (0..self.count).map_while(move |ordinal| {
+            if is_archive_only(&rest)
+                && let Some(skimmed) = skim(&rest)
+            {
+                rest.advance(skimmed.bytes);
+                return Some(None);
+            }
+            Some(match Record::decode(&mut rest).ok()? {
+                Record::Publish(it) if it.reach == Reach::Subscribers => Some((ordinal, it)),
+                _ => None,
+            })
+        });
+        records.flatten()
     }
 
     /// Checks that this release can decode the whole batch. Call it before proposing another node's batch, because an unreadable entry

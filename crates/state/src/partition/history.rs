@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{AwaitedHistory, Changed, table};
-use crate::wire::{Wire, finish, layout, read, read_position};
+use super::qos0::Qos0Periods;
+use super::{AwaitedHistory, Changed, Periods, table};
+use crate::wire::{Wire, layout, read, read_position};
 use crate::{DecodeError, HistoryRule, HistoryRules, Position};
 
 /// The most gaps of one rule. Beyond that the two oldest are joined, so readers between them get a needless notice.
@@ -84,6 +85,7 @@ pub struct HistoryState {
     rules: HistoryRules,
     /// One for each rule, by its id.
     extents: BTreeMap<u64, HistoryExtent>,
+    qos0: Qos0Periods,
     pub(super) awaited: Option<AwaitedHistory>,
 }
 
@@ -92,6 +94,12 @@ impl HistoryState {
     pub fn rules(&self) -> impl Iterator<Item = (&HistoryRule, &HistoryExtent)> {
         let Self { rules, extents, .. } = self;
         rules.rules.iter().map(|rule| (rule, &extents[&rule.id]))
+    }
+
+    /// The parts of the log in which a rule has stored QoS 0 messages.
+    #[must_use]
+    pub fn qos0_of(&self, rule: &HistoryRule) -> Periods {
+        self.qos0.of(rule.id)
     }
 
     /// The [revision](HistoryRules::revision) of the rules that are in force here.
@@ -116,6 +124,8 @@ impl HistoryState {
                     let extent = known.remove(&rule.id).unwrap_or_else(new);
                     self.extents.insert(rule.id, extent);
                 }
+                let options = rules.rules.iter().map(|it| (it.id, it.stores_qos0));
+                self.qos0.follow(index, options);
                 self.rules = rules;
             }
             HistoryCommand::Rules(_) => {}
@@ -181,12 +191,14 @@ impl HistoryState {
             self.extents[&rule.id].floor.put(&mut out);
         }
         // Only the commands of data format 5 make an extent differ from its floor.
-        if (self.extents.values()).any(|it| *it != HistoryExtent::above(it.floor)) {
+        let has_more = (self.extents.values()).any(|it| *it != HistoryExtent::above(it.floor));
+        if has_more || !self.qos0.is_empty() {
             for extent in self.extents.values() {
                 extent.last_missing.put(&mut out);
                 extent.gaps.put(&mut out);
             }
         }
+        self.qos0.put_trailing(&mut out);
         Some(out)
     }
 
@@ -202,7 +214,8 @@ impl HistoryState {
                 extent.gaps = read(&mut value, "history gaps")?;
             }
         }
-        finish(&value, "history rules")
+        self.qos0 = Qos0Periods::read_trailing(value)?;
+        Ok(())
     }
 }
 

@@ -13,7 +13,7 @@ use super::heavy_users::HeavyUsers;
 use super::{Append, Changed, HistoryState, Rejection, mark, table};
 use crate::record::Skimmed;
 use crate::wire::{Wire, read_whole};
-use crate::{Condition, DecodeError, Publish};
+use crate::{Condition, DecodeError, HistoryRule, Publish, Reach};
 
 pub(super) const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// The largest record of a delete that passes a used-up quota, without its topic, sender and client
@@ -35,6 +35,7 @@ pub(super) struct Charge<'a> {
     topic: &'a str,
     /// The size of its record, which has all that history stores.
     bytes: u64,
+    is_qos0: bool,
     is_bare_delete: bool,
 }
 
@@ -48,7 +49,7 @@ impl<'a> Charge<'a> {
         let user = publish.user()?;
         let topic = publish.message.topic.as_str();
         let amendment = publish.message.amendment().map(|it| it.kind);
-        let is_stored = publish.qos > QoS::AtMostOnce && !publish.retain_only;
+        let is_stored = publish.reach != Reach::RetainedOnly;
         // A scheduled message is charged when it is accepted, because it must not be lost later.
         let is_charged = matches!(publish.condition, Some(Condition::Scheduled(_)));
         // A moderator's edit or a dead letter may name a user who has not sent it.
@@ -58,19 +59,26 @@ impl<'a> Charge<'a> {
             user: user.as_str().as_bytes(),
             topic,
             bytes: record_bytes as u64,
+            is_qos0: publish.qos == QoS::AtMostOnce,
             is_bare_delete: amendment == Some(AmendmentKind::Delete) && record_bytes <= bare_bytes,
         })
     }
 
     /// As [`of`](Self::of), for the plain publish at the start of `records`.
     pub(super) fn of_skimmed(skimmed: &Skimmed, records: &'a [u8]) -> Option<Self> {
-        let sender = skimmed.sender.clone().filter(|_| skimmed.is_queueable)?;
+        let is_stored = skimmed.reach != Reach::RetainedOnly;
+        let sender = skimmed.sender.clone().filter(|_| is_stored)?;
         Some(Self {
             user: &records[sender],
             topic: std::str::from_utf8(&records[skimmed.topic.clone()]).ok()?,
             bytes: skimmed.bytes as u64,
+            is_qos0: skimmed.qos == QoS::AtMostOnce,
             is_bare_delete: false,
         })
+    }
+
+    fn is_stored_by(&self, rule: &HistoryRule) -> bool {
+        (rule.stores_qos0 || !self.is_qos0) && rule.filter.matches_text(self.topic)
     }
 }
 
@@ -81,7 +89,7 @@ impl HistoryQuota {
         history.quotas().next().is_some() || (is_large && history.has_rules())
     }
 
-    /// Checks a message against the quotas of all rules that match its topic.
+    /// Checks a message against the quotas of all rules that would store it.
     pub(super) fn check(
         &self,
         history: &HistoryState,
@@ -92,7 +100,7 @@ impl HistoryQuota {
                 .by_rule
                 .get(&rule.id)
                 .map_or(0, |it| it.of(charge.user));
-            used + charge.bytes > rule.user_bytes_per_day && rule.filter.matches_text(charge.topic)
+            used + charge.bytes > rule.user_bytes_per_day && charge.is_stored_by(rule)
         });
         if is_exceeded && !charge.is_bare_delete {
             return Err(Rejection::HistoryQuota);
@@ -108,7 +116,7 @@ impl HistoryQuota {
         changed: &mut Changed,
     ) {
         for (rule, _) in history.rules() {
-            if rule.filter.matches_text(charge.topic) {
+            if charge.is_stored_by(rule) {
                 self.by_rule
                     .entry(rule.id)
                     .or_default()

@@ -10,8 +10,8 @@ use bytes::{Bytes, BytesMut};
 use magpie_codec::{ERASED_PROPERTY, Message, TopicName};
 
 use super::Append;
-use super::queueable::{Sender, next_queueable};
-use crate::{Condition, Publish};
+use super::queueable::{Sender, next_message};
+use crate::{Condition, Publish, Reach};
 
 /// A message that would enter the index.
 #[derive(Debug, Clone, Copy)]
@@ -38,7 +38,7 @@ impl Append {
         let mut refused = 0;
         for _ in 0..self.count {
             let start = self.records.len() - rest.len();
-            let (topic, sender) = match next_queueable(&mut rest) {
+            let (topic, sender) = match next_message(&mut rest, Reach::is_queueable) {
                 Ok(Some((topic, _, sender))) => (topic, sender),
                 Ok(None) => continue,
                 // A batch that is not read in `apply` was not checked, and must stay as it is.

@@ -148,7 +148,9 @@ impl PartitionState {
     fn payer_of<'a>(&'a self, stream: NodeIncarnation, record: &'a Record) -> Option<Payer<'a>> {
         let user = match record {
             Record::Publish(publish) => {
-                let is_stored = publish.retain || publish.key.is_some() || publish.dedup.is_some();
+                let is_stored = publish.head().changes_retained()
+                    || publish.key.is_some()
+                    || publish.dedup.is_some();
                 // A message that is due was acknowledged, and only moves to another table.
                 if !is_stored || matches!(publish.condition, Some(Condition::Scheduled(_))) {
                     return None;

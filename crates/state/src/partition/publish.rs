@@ -304,7 +304,7 @@ impl MessageHandler<'_> {
 
     fn retain(&mut self, at: Position, is_awaited: bool, publish: &Publish) -> Result<(), Dropped> {
         // [MQTT-3.3.1-8], [MQTT-3.3.1-12 v3.1.1]
-        if publish.retain {
+        if publish.head().changes_retained() {
             let kept = self.retained.publish(
                 at,
                 publish,

@@ -1,6 +1,7 @@
-//! Finds the messages of a batch that sessions may queue, and turns them into rows for a snapshot.
+//! Finds the messages of a batch that sessions may queue or the archive may copy, and turns the
+//! former into rows for a snapshot.
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use magpie_codec::{QoS, Text, TopicName};
 
 use super::kept::Kept;
@@ -8,9 +9,11 @@ use super::skipped::{Skip, Skipped};
 use super::{PartitionCommand, PartitionState, table};
 use crate::record::skim;
 use crate::wire::read_u8;
-use crate::{DecodeError, LogExcerpt, Position, Record, RecordSummary, RecordTable, published_ms};
+use crate::{
+    DecodeError, LogExcerpt, Position, Reach, Record, RecordSummary, RecordTable, published_ms,
+};
 
-/// A message that sessions may queue: it has QoS 1 or 2, and is not rejected, a duplicate, or only to be retained.
+/// A message in a batch that is not rejected, a duplicate, or only to be retained.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Queueable {
     /// The ordinal of its record in the batch, from 0.
@@ -19,7 +22,7 @@ pub struct Queueable {
     pub offset: u32,
     /// The length of the record.
     pub bytes: u32,
-    /// The QoS of the PUBLISH, 1 or 2.
+    /// The QoS of the PUBLISH. Only [`archivable`] lists messages of QoS 0.
     pub qos: QoS,
     /// The topic, as a slice of the command.
     pub topic: TopicName,
@@ -73,23 +76,40 @@ fn summary(record: &Bytes) -> RecordSummary {
 /// Lists the messages of a command that sessions may queue, in order. `skip` is the state's [`Skip`] for the command's index.
 #[must_use]
 pub fn queueable(command: &Bytes, append: &super::Append, skip: Skip<'_>) -> Vec<Queueable> {
+    select(command, append, skip, Reach::is_queueable)
+}
+
+/// As [`queueable`], with the QoS 0 messages that a [series](super::SeriesSpec::takes) may take.
+#[must_use]
+pub fn archivable(command: &Bytes, append: &super::Append, skip: Skip<'_>) -> Vec<Queueable> {
+    select(command, append, skip, |reach, _| {
+        reach != Reach::RetainedOnly
+    })
+}
+
+fn select(
+    command: &Bytes,
+    append: &super::Append,
+    skip: Skip<'_>,
+    is_wanted: impl Fn(Reach, QoS) -> bool,
+) -> Vec<Queueable> {
     let skipped = match skip {
         Skip::Whole => return Vec::new(),
         Skip::Nothing => &[][..],
         Skip::Records(ordinals) => ordinals,
     };
-    let mut queueable = Vec::new();
+    let mut selected = Vec::new();
     let mut rest = append.records.clone();
     for ordinal in 0..append.count {
         let before = rest.len();
-        let Ok(next) = next_queueable(&mut rest) else {
+        let Ok(next) = next_message(&mut rest, &is_wanted) else {
             break;
         };
         let Some((topic, qos, sender)) = next.filter(|_| !skipped.contains(&ordinal)) else {
             continue;
         };
         let length = |bytes| u32::try_from(bytes).expect("a command is far below 4 GiB");
-        queueable.push(Queueable {
+        selected.push(Queueable {
             ordinal,
             // The records are the last field of the command.
             offset: length(command.len() - before),
@@ -99,18 +119,20 @@ pub fn queueable(command: &Bytes, append: &super::Append, skip: Skip<'_>) -> Vec
             sender,
         });
     }
-    queueable
+    selected
 }
 
-/// Consumes the next record of `rest`. Returns its topic, QoS and sender if it is a message that sessions may queue.
-pub(super) fn next_queueable(
+/// Consumes the next record of `rest`. Returns its topic, QoS and sender if it is a wanted message.
+pub(super) fn next_message(
     rest: &mut Bytes,
+    is_wanted: impl Fn(Reach, QoS) -> bool,
 ) -> Result<Option<(TopicName, QoS, Sender)>, DecodeError> {
     if let Some(skimmed) = skim(rest) {
-        let record = rest.split_to(skimmed.bytes);
-        if !skimmed.is_queueable {
+        if !is_wanted(skimmed.reach, skimmed.qos) {
+            rest.advance(skimmed.bytes);
             return Ok(None);
         }
+        let record = rest.split_to(skimmed.bytes);
         let topic = Text::try_from(record.slice(skimmed.topic)).ok();
         let topic = topic.and_then(|topic| TopicName::try_from(topic).ok());
         let sender = match skimmed.sender {
@@ -123,13 +145,12 @@ pub(super) fn next_queueable(
         };
     }
     match Record::decode(rest)? {
-        Record::Publish(publish) => {
-            let is_queueable = publish.qos != QoS::AtMostOnce && !publish.retain_only;
+        Record::Publish(publish) if is_wanted(publish.reach, publish.qos) => {
             let sender = match publish.user() {
                 Some(user) => Sender::User(user.as_bytes().clone()),
                 None => Sender::Client(publish.client.0.as_bytes().clone()),
             };
-            Ok(is_queueable.then(|| (publish.message.topic.clone(), publish.qos, sender)))
+            Ok(Some((publish.message.topic.clone(), publish.qos, sender)))
         }
         _ => Ok(None),
     }
@@ -188,7 +209,7 @@ mod tests {
             epoch: Epoch(1),
             qos: QoS::AtLeastOnce,
             retain: false,
-            retain_only: false,
+            reach: Reach::Subscribers,
             published_ms: 1,
             dedup: None,
             key: None,
@@ -224,7 +245,7 @@ mod tests {
                 publish.dedup = Some(dedup);
                 Arc::make_mut(&mut publish.message).sender = Some(Text::from_static("ann"));
             }),
-            publish("e", |publish| publish.retain_only = true),
+            publish("e", |publish| publish.reach = Reach::RetainedOnly),
             publish("f", |publish| {
                 let mut message = (*publish.message).clone();
                 message.properties = Some(Box::new(MessageProperties {

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use magpie_codec::{TopicFilter, TopicName};
 
-use super::PartitionState;
+use super::{PartitionState, Periods};
 
 /// Describes the messages of one series.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,6 +17,8 @@ pub struct SeriesSpec {
     pub filters: Vec<TopicFilter>,
     /// The ranges of log indexes that the series leaves out.
     pub gaps: Vec<Range<u64>>,
+    /// The ranges of log indexes in which the series takes QoS 0 messages too.
+    pub qos0: Periods,
     /// Whether its messages keep the client ids of their publishers.
     pub has_clients: bool,
 }
@@ -24,8 +26,9 @@ pub struct SeriesSpec {
 impl SeriesSpec {
     /// Whether the series includes a message to `topic` in the log entry `index`.
     #[must_use]
-    pub fn takes(&self, index: u64, topic: &TopicName) -> bool {
-        self.filters.iter().any(|filter| filter.matches(topic))
+    pub fn takes(&self, index: u64, topic: &TopicName, is_qos0: bool) -> bool {
+        (!is_qos0 || self.qos0.contains(index))
+            && self.filters.iter().any(|filter| filter.matches(topic))
             && !self.gaps.iter().any(|gap| gap.contains(&index))
     }
 }
@@ -39,10 +42,10 @@ impl PartitionState {
             floor: extent.floor.index,
             filters: vec![rule.filter.clone()],
             gaps: Vec::new(),
+            qos0: self.history.qos0_of(rule),
             has_clients: false,
         });
-        let of_sinks = self.sinks().iter().map(|it| it.series(self.version()));
-        of_rules.chain(of_sinks).collect()
+        of_rules.chain(self.sinks.series(self.version())).collect()
     }
 
     /// Whether there is a history rule or a sink.

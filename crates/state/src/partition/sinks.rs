@@ -12,10 +12,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use magpie_codec::{Message, TopicFilter, TopicName};
+use magpie_codec::{Message, QoS, TopicFilter, TopicName};
 
+use super::qos0::Qos0Periods;
 use super::skipped::Skipped;
-use super::{Append, Changed, Outbox, PartitionState, SeriesSpec, queueable, table};
+use super::{
+    Append, Changed, Outbox, PartitionState, Periods, Queueable, SeriesSpec, archivable, table,
+};
 use crate::{Position, Publish, Record, Version};
 
 /// The most gaps of one backlog. A replica archives a gap within moments, so forgetting an old one changes nothing.
@@ -43,6 +46,8 @@ pub struct SinkRule {
     pub reads_history: bool,
     /// See [`Sink::is_suspended`](crate::Sink::is_suspended).
     pub is_suspended: bool,
+    /// See [`Sink::stores_qos0`](crate::Sink::stores_qos0).
+    pub stores_qos0: bool,
 }
 
 /// The point up to which a sink has delivered a partition's messages.
@@ -115,6 +120,7 @@ pub struct SinkStep {
 pub(super) struct Sinks {
     revision: u64,
     sinks: Vec<SinkProgress>,
+    qos0: Qos0Periods,
 }
 
 impl PartitionState {
@@ -168,19 +174,31 @@ impl Sinks {
         if !self.sinks.iter().any(SinkProgress::is_suspended) {
             return;
         }
-        let messages = queueable(command, append, skipped.at(index));
+        let messages = archivable(command, append, skipped.at(index));
         for sink in self.sinks.iter_mut().filter(|it| it.is_suspended()) {
-            let is_match = |topic| sink.filters.iter().any(|filter| filter.matches(topic));
-            let missed = messages.iter().filter(|it| is_match(&it.topic)).count();
+            let stores_qos0 = self.qos0.of(sink.id).contains(index);
+            let is_match = |it: &&Queueable| {
+                (stores_qos0 || it.qos > QoS::AtMostOnce)
+                    && sink.filters.iter().any(|filter| filter.matches(&it.topic))
+            };
+            let missed = messages.iter().filter(is_match).count();
             sink.missed += missed as u64;
         }
         changed.insert(vec![table::SINKS]);
+    }
+
+    /// The series of the backlogs.
+    pub(super) fn series(&self, format: Version) -> impl Iterator<Item = SeriesSpec> {
+        let sinks = self.sinks.iter();
+        sinks.map(move |sink| sink.series(self.qos0.of(sink.id), format))
     }
 
     fn adopt(&mut self, index: u64, SinkRules { revision, rules }: SinkRules) {
         if revision <= self.revision {
             return;
         }
+        let options = rules.iter().map(|rule| (rule.id, rule.stores_qos0));
+        self.qos0.follow(index, options);
         let progress_of = |rule: SinkRule| {
             let known = self.sinks.iter().find(|sink| sink.id == rule.id);
             let mut sink = known.cloned().unwrap_or_else(|| SinkProgress {
@@ -193,8 +211,8 @@ impl Sinks {
             sink.set_suspended(index, rule.is_suspended);
             sink
         };
-        let sinks = rules.into_iter().map(progress_of).collect();
-        *self = Self { revision, sinks };
+        self.sinks = rules.into_iter().map(progress_of).collect();
+        self.revision = revision;
     }
 
     /// Returns the dead letter, if the step has one and takes effect.
@@ -219,7 +237,11 @@ impl Sinks {
         for sink in sinks.iter_mut().filter(|_| !keeps_counters) {
             (sink.delivered, sink.dead_letters, sink.missed) = (0, 0, 0);
         }
-        Self { sinks, ..*self }
+        Self {
+            revision: self.revision,
+            sinks,
+            qos0: self.qos0.clone(),
+        }
     }
 }
 
@@ -242,12 +264,13 @@ impl SinkProgress {
         self.cursor.done < self.start
     }
 
-    pub(super) fn series(&self, format: Version) -> SeriesSpec {
+    fn series(&self, qos0: Periods, format: Version) -> SeriesSpec {
         SeriesSpec {
             id: self.series_id(),
             floor: self.cursor.done.max(self.start),
             filters: self.filters.clone(),
             gaps: self.gaps.clone(),
+            qos0,
             has_clients: format >= Version::SINK_CLIENT_IDS,
         }
     }

@@ -21,6 +21,7 @@ mod limits;
 mod memory;
 mod model;
 mod push;
+mod qos0;
 mod received;
 mod refused;
 mod replays;
@@ -46,7 +47,8 @@ use magpie_codec::{
 use super::*;
 use crate::RowValue;
 use crate::{
-    Cursor, Dedup, Incarnation, Laggard, NodeId, Publish, Record, StoredSubscription, StoredWill,
+    Cursor, Dedup, Incarnation, Laggard, NodeId, Publish, Reach, Record, StoredSubscription,
+    StoredWill,
 };
 
 const A1: NodeIncarnation = stream(1, 1);
@@ -89,7 +91,7 @@ fn message(to: &'static str, id: &'static str, epoch: Epoch) -> Publish {
         epoch,
         qos: QoS::AtLeastOnce,
         retain: false,
-        retain_only: false,
+        reach: Reach::Subscribers,
         published_ms: 1,
         dedup: None,
         key: None,

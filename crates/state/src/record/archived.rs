@@ -14,7 +14,7 @@ use super::publish::{
     decode_properties, encode_properties, published_ms,
 };
 use crate::wire::{finish, put_bytes, read_bytes, read_client};
-use crate::{ClientId, DecodeError, LogMessage, PartitionId, Position};
+use crate::{ClientId, DecodeError, LogMessage, PartitionId, Position, Reach};
 
 /// A flag that only archived messages have: the body ends with the publisher's client id. Since data format 5.
 const CLIENT: u8 = 0b0001_0000;
@@ -76,7 +76,7 @@ impl<'a> Archived<'a> {
             topic: text(rest)?,
             published_ms,
             sender,
-            flags: flags & (QOS_MASK | RETAIN | PROPERTIES),
+            flags: Reach::of_flags(flags).0 as u8 | (flags & (RETAIN | PROPERTIES)),
             body: rest,
         })
     }
@@ -111,6 +111,12 @@ impl<'a> Archived<'a> {
         }
         put_bytes(&mut body, payload);
         (flags, body)
+    }
+
+    /// Whether it was published at QoS 0.
+    #[must_use]
+    pub const fn is_qos0(&self) -> bool {
+        self.flags & QOS_MASK == QoS::AtMostOnce as u8
     }
 
     /// Whether its Message Expiry Interval has passed [MQTT-3.3.2-5].

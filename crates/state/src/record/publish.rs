@@ -25,12 +25,13 @@ pub struct Publish {
     pub client: ClientId,
     /// Epoch of the publishing connection.
     pub epoch: Epoch,
-    /// The QoS of the PUBLISH. It is 0 for some wills, and for some messages that are only retained.
+    /// The QoS of the PUBLISH. A record for subscribers has QoS 0 only if it is a will or a
+    /// scheduled message.
     pub qos: QoS,
     /// Its RETAIN flag.
     pub retain: bool,
-    /// The record only stores the topic's retained message. Subscribers receive the message through the direct class.
-    pub retain_only: bool,
+    /// The readers of the record.
+    pub reach: Reach,
     /// When the message was accepted, in Unix milliseconds. It is set only once.
     pub published_ms: u64,
     /// Identifies duplicates of a QoS 2 message from a persistent session.
@@ -46,6 +47,44 @@ pub struct Publish {
     pub condition: Option<Condition>,
     /// The Application Message.
     pub message: Arc<Message>,
+}
+
+/// The readers for which a publish record is in the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    /// Subscribers receive the message from the log, and so do history and sinks.
+    Subscribers,
+    /// The record only stores the topic's retained message. Subscribers receive the message through
+    /// the direct class.
+    RetainedOnly,
+    /// The record is the copy of a QoS 0 message for history and sinks. Subscribers receive the
+    /// message through the direct class, and its RETAIN flag changes no retained message. Since
+    /// data format 8.
+    ArchiveOnly,
+}
+
+impl Reach {
+    /// Whether sessions may queue a message of this QoS.
+    pub(crate) fn is_queueable(self, qos: QoS) -> bool {
+        self == Self::Subscribers && qos > QoS::AtMostOnce
+    }
+
+    /// Reads the QoS and the reach from the first flags of a record.
+    pub(super) const fn of_flags(flags: u8) -> (QoS, Self) {
+        match QoS::from_u8(flags & QOS_MASK) {
+            None => (QoS::AtMostOnce, Self::ArchiveOnly),
+            Some(qos) if flags & RETAIN_ONLY != 0 => (qos, Self::RetainedOnly),
+            Some(qos) => (qos, Self::Subscribers),
+        }
+    }
+
+    const fn to_flags(self, qos: QoS) -> u8 {
+        match self {
+            Self::Subscribers => qos as u8,
+            Self::RetainedOnly => qos as u8 | RETAIN_ONLY,
+            Self::ArchiveOnly => ARCHIVE_ONLY,
+        }
+    }
 }
 
 /// A fact that held when a message was accepted, and is checked again before it takes effect.
@@ -86,8 +125,8 @@ pub struct PublishHead<'a> {
     pub qos: QoS,
     /// Its RETAIN flag.
     pub retain: bool,
-    /// See [`Publish::retain_only`].
-    pub retain_only: bool,
+    /// See [`Publish::reach`].
+    pub reach: Reach,
     /// See [`Publish::published_ms`].
     pub published_ms: u64,
     /// See [`Publish::dedup`].
@@ -107,10 +146,15 @@ impl PublishHead<'_> {
     /// [`has_control`](crate::partition::Append::has_control).
     #[must_use]
     pub fn must_read(&self, message: &Message) -> bool {
-        self.retain
+        self.changes_retained()
             || self.dedup.is_some()
             || self.has_more()
             || message.expiry_interval_s().is_some()
+    }
+
+    /// Whether the record sets or removes the retained message of its topic.
+    pub(crate) fn changes_retained(&self) -> bool {
+        self.retain && self.reach != Reach::ArchiveOnly
     }
 
     /// Whether it has a field that release 0.1.0 cannot read.
@@ -123,6 +167,8 @@ impl PublishHead<'_> {
 }
 
 pub(super) const QOS_MASK: u8 = 0b0000_0011;
+/// This value of the QoS bits, which MQTT does not have, stands for [`Reach::ArchiveOnly`].
+const ARCHIVE_ONLY: u8 = 3;
 pub(super) const RETAIN: u8 = 0b0000_0100;
 pub(super) const PROPERTIES: u8 = 0b0000_1000;
 pub(super) const DEDUP: u8 = 0b0001_0000;
@@ -164,7 +210,7 @@ impl Publish {
             epoch: Epoch::default(),
             qos: QoS::AtLeastOnce,
             retain: false,
-            retain_only: false,
+            reach: Reach::Subscribers,
             published_ms: 0,
             dedup: None,
             key: None,
@@ -183,7 +229,7 @@ impl Publish {
             epoch,
             qos,
             retain,
-            retain_only,
+            reach,
             published_ms,
             dedup,
             key,
@@ -196,7 +242,7 @@ impl Publish {
             epoch,
             qos,
             retain,
-            retain_only,
+            reach,
             published_ms,
             dedup,
             key,
@@ -248,7 +294,7 @@ impl Publish {
             epoch: self.epoch,
             qos: self.qos,
             retain: self.retain,
-            retain_only: self.retain_only,
+            reach: self.reach,
             published_ms: self.published_ms,
             dedup: self.dedup,
             key: self.key,
@@ -271,8 +317,7 @@ impl Publish {
 
     pub(super) fn decode_body(buf: &mut Bytes) -> Result<Self, DecodeError> {
         let flags = read_u8(buf, "publish flags")?;
-        let qos =
-            QoS::from_u8(flags & QOS_MASK).ok_or(DecodeError::new("publish flags", "QoS 3"))?;
+        let (qos, reach) = Reach::of_flags(flags);
         let epoch = read_epoch(buf)?;
         let published_ms = read_u64(buf, "publish time")?;
         let client = read_client(buf)?;
@@ -332,7 +377,7 @@ impl Publish {
             epoch,
             qos,
             retain: flags & RETAIN != 0,
-            retain_only: flags & RETAIN_ONLY != 0,
+            reach,
             published_ms,
             dedup,
             key,
@@ -375,7 +420,7 @@ fn put_publish(head: &PublishHead<'_>, message: &Message, out: &mut impl BufMut)
         epoch,
         qos,
         retain,
-        retain_only,
+        reach,
         published_ms,
         dedup,
         key,
@@ -386,9 +431,8 @@ fn put_publish(head: &PublishHead<'_>, message: &Message, out: &mut impl BufMut)
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
     out.put_u8(PUBLISH);
     out.put_u8(
-        *qos as u8
+        reach.to_flags(*qos)
             | flag(*retain, RETAIN)
-            | flag(*retain_only, RETAIN_ONLY)
             | flag(dedup.is_some(), DEDUP)
             | flag(head.has_more(), MORE)
             | flag(message.sender.is_some(), SENDER)
@@ -448,8 +492,7 @@ fn put_publish(head: &PublishHead<'_>, message: &Message, out: &mut impl BufMut)
 /// The fields of a publish record that indexing needs, read without decoding the record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Skimmed {
-    /// Sessions may queue it: it has QoS 1 or 2, and is not only retained.
-    pub(crate) is_queueable: bool,
+    pub(crate) reach: Reach,
     pub(crate) qos: QoS,
     /// The byte range of the topic in the record.
     pub(crate) topic: Range<usize>,
@@ -487,9 +530,9 @@ pub(crate) fn skim(bytes: &[u8]) -> Option<Skimmed> {
     let payload = bytes.get(topic.end..topic.end + 4)?;
     let payload = u32::from_le_bytes(payload.try_into().ok()?) as usize;
     let end = (topic.end + 4).checked_add(payload)?;
-    let qos = QoS::from_u8(flags & QOS_MASK)?;
+    let (qos, reach) = Reach::of_flags(flags);
     (end <= bytes.len()).then_some(Skimmed {
-        is_queueable: qos != QoS::AtMostOnce && flags & RETAIN_ONLY == 0,
+        reach,
         qos,
         topic,
         client,
@@ -513,6 +556,11 @@ pub(crate) fn stamp(record: &mut [u8], published_ms: u64) {
 /// Whether the bytes of a record are those of a publish.
 pub(crate) fn is_publish(record: &[u8]) -> bool {
     record.first() == Some(&PUBLISH)
+}
+
+/// Whether the bytes of a record are those of a publish for the [archive](Reach::ArchiveOnly).
+pub(crate) fn is_archive_only(record: &[u8]) -> bool {
+    matches!(record, [PUBLISH, flags, ..] if flags & QOS_MASK == ARCHIVE_ONLY)
 }
 
 /// Appends the properties of a message.

@@ -43,7 +43,7 @@ fn records_survive_a_round_trip_and_no_prefix_is_taken_for_one() {
         epoch: Epoch(7),
         qos: QoS::AtLeastOnce,
         retain: false,
-        retain_only: false,
+        reach: Reach::Subscribers,
         published_ms: 1_700_000_000_123,
         dedup: None,
         key: None,
@@ -68,7 +68,7 @@ fn records_survive_a_round_trip_and_no_prefix_is_taken_for_one() {
     let rich = Publish {
         qos: QoS::ExactlyOnce,
         retain: true,
-        retain_only: true,
+        reach: Reach::RetainedOnly,
         dedup: Some(Dedup {
             session: Epoch(3),
             packet_id: PacketId::new(77).unwrap(),
@@ -309,7 +309,7 @@ fn a_publish_is_stamped_in_place() {
         epoch: Epoch(7),
         qos: QoS::AtLeastOnce,
         retain: false,
-        retain_only: false,
+        reach: Reach::Subscribers,
         published_ms: 1,
         dedup: None,
         key: None,

@@ -5,7 +5,7 @@
 use magpie_codec::{Message, SubscriptionOptions};
 
 use super::{
-    Basis, Binding, CloseKind, Condition, ConnectionRecord, Erasure, Inflight, PublishHead, Record, ReplayChange, ReplayCursor,
+    Basis, Binding, CloseKind, Condition, ConnectionRecord, Erasure, Inflight, PublishHead, Reach, Record, ReplayChange, ReplayCursor,
     ReplayRecord, ScheduleRecord, SessionProgress, StoredSubscription, StoredWill,
 };
 use crate::{DirectoryRecord, MembershipOptions, ReplayTerms, TopicMembershipRecord as Membership, Version};
@@ -86,15 +86,23 @@ impl Record {
 impl PublishHead<'_> {
     /// The oldest data format that has a publish record with this head and `message`.
     pub(super) fn version(&self, message: &Message) -> Version {
-        let Self { client: _, epoch: _, qos: _, retain: _, retain_only: _, published_ms: _, dedup: _, key, owner, original, condition } = self;
+        let Self { client: _, epoch: _, qos: _, retain: _, reach, published_ms: _, dedup: _, key, owner, original, condition } = self;
         let Message { topic: _, payload: _, properties: _, stamp: _, sender } = message;
         Version::IDEMPOTENCY_KEYS.when(key.is_some())
             .max(Version::RETAINED_OWNERS.when(owner.is_some()))
             .max(Version::SENDERS.when(sender.is_some()))
+            .max(of_reach(*reach))
             .max(Version::REPLACED_PAYLOADS.when(original.is_some()))
             .max(Version::newest_of(*condition, of_condition))
             .max(Version::EDITS.when(message.amendment().is_some()))
             .max(Version::SCHEDULED_DELETES.when(message.scheduled().is_some()))
+    }
+}
+
+const fn of_reach(reach: Reach) -> Version {
+    match reach {
+        Reach::Subscribers | Reach::RetainedOnly => Version::FIRST,
+        Reach::ArchiveOnly => Version::STORED_QOS0,
     }
 }
 

@@ -17,6 +17,7 @@ pub(crate) fn sink(name: &str) -> Box<Sink> {
         created_ms: 7,
         pause: None,
         is_suspended: false,
+        stores_qos0: false,
     })
 }
 

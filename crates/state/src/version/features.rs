@@ -238,4 +238,6 @@ impl Version {
     pub const PASSWORDLESS_USERS: Self = Self(8);
     /// An attach can replace the session of another user.
     pub const SESSION_REPLACEMENT: Self = Self(8);
+    /// History rules and sinks can store QoS 0 messages.
+    pub const STORED_QOS0: Self = Self(8);
 }

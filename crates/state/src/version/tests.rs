@@ -75,7 +75,11 @@ fn publish(qos: QoS, is_rich: bool) -> Record {
         epoch: EPOCH,
         qos,
         retain: is_rich,
-        retain_only: is_rich,
+        reach: if is_rich {
+            crate::Reach::RetainedOnly
+        } else {
+            crate::Reach::Subscribers
+        },
         published_ms: 1_700_000_000_123,
         dedup: is_rich.then(|| Dedup {
             session: EPOCH,

@@ -18,6 +18,9 @@ use crate::error::ApiError;
 /// The fields that only a new sink takes.
 const FIXED: [&str; 2] = ["filters", "dead_letter_topic"];
 
+/// The fields that can change without a test of the destination.
+const OF_THE_BACKLOG: [&str; 2] = ["bytes_max", "qos0"];
+
 /// The settings whose filters must not match a dead-letter topic.
 const FILTER_SETTINGS: [&str; 3] = [
     "direct_filters",
@@ -68,7 +71,7 @@ fn compare_one(
         return Ok(());
     };
     let mut changed = difference.fields.iter().map(|it| it.field.as_str());
-    let has_new_destination = changed.clone().any(|it| it != "bytes_max");
+    let has_new_destination = changed.clone().any(|it| !OF_THE_BACKLOG.contains(&it));
     if known.is_some()
         && let Some(field) = changed.find(|it| FIXED.contains(it))
     {
@@ -89,6 +92,7 @@ fn compare_one(
         let update = SinkUpdate {
             destination: has_new_destination.then_some(sink.destination),
             bytes_max: Some(bytes_max),
+            stores_qos0: Some(sink.stores_qos0),
         };
         Step::UpdateSink(sink.name, Box::new(update))
     } else {
@@ -135,6 +139,7 @@ fn stored_entry(sink: &Sink) -> Value {
         bytes_max: Some(sink.bytes_max),
         dead_letter_topic: Some(sink.dead_letter_topic.clone()),
         start: sink.start,
+        stores_qos0: sink.stores_qos0,
     })
 }
 
@@ -146,6 +151,7 @@ fn entry_of(sink: &NewSink) -> Value {
         entry[format!("sasl_{part}")] = sasl[part].take();
     }
     entry["filters"] = json!(BTreeSet::from_iter(&sink.filters));
+    entry["qos0"] = json!(sink.stores_qos0);
     entry["bytes_max"] = json!(sink.bytes_max.unwrap_or(SINK_BYTES_DEFAULT));
     entry["dead_letter_topic"] = json!(sink.dead_letter_topic());
     entry

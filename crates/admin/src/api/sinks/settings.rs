@@ -24,6 +24,9 @@ pub struct SinkSettings {
     pub from: Option<String>,
     /// The topic for messages that the receiver rejects; by default `$events/dead-letters/NAME`. It cannot be changed later.
     pub dead_letter_topic: Option<String>,
+    /// Also sends the QoS 0 messages, which are stored at most once. False for a new sink by
+    /// default. It needs data format 8.
+    pub qos0: Option<bool>,
     /// `http://...`, `https://...`, `kafka://HOST:PORT,.../TOPIC`, `mqtt://HOST:PORT,...` or `mqtts://HOST:PORT,...`.
     pub url: Option<String>,
     /// The most messages in one request, up to 10,000. By default, and with 0, an HTTP request holds one event instead of an array.
@@ -83,6 +86,7 @@ impl SinkSettings {
             bytes_max: self.bytes_max,
             dead_letter_topic: self.dead_letter_topic.clone(),
             start: self.start(clock)?,
+            stores_qos0: self.qos0 == Some(true),
         })
     }
 

@@ -37,6 +37,9 @@ pub(super) struct Options {
     /// Pause after 100 rejections in a row only if they concern this many senders; by default 1
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     pause_senders: Option<u8>,
+    /// Also send the QoS 0 messages, which are stored at most once; =false ends that
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    qos0: Option<bool>,
     /// Disk space for one copy of the backlog, such as 5GiB; by default 1GiB
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     bytes: Option<u64>,
@@ -113,6 +116,7 @@ impl Options {
             batch: self.batch,
             rate: self.rate,
             pause_senders: self.pause_senders,
+            qos0: self.qos0,
             bytes_max: self.bytes,
             timeout_ms: self.timeout.map(milliseconds),
             ca: read(&self.receiver_ca, read_pem)?,

@@ -9,7 +9,7 @@ use magpie_cluster::{
     AssignedMessage, Cluster, Config, Event, Handover, Readiness, Submission, Submitted, Tailed,
 };
 use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
-use magpie_state::{ClientId, EncodedRecords, Epoch, PartitionId, PublishHead};
+use magpie_state::{ClientId, EncodedRecords, Epoch, PartitionId, PublishHead, Reach};
 use magpie_tests::{eventually, free_ports, scratch_dir};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -299,7 +299,7 @@ pub(crate) const fn head(client: &ClientId, epoch: Epoch) -> PublishHead<'_> {
         epoch,
         qos: QoS::AtLeastOnce,
         retain: false,
-        retain_only: false,
+        reach: Reach::Subscribers,
         published_ms: 1,
         dedup: None,
         key: None,

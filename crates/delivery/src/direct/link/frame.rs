@@ -3,7 +3,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use magpie_codec::TopicFilter;
 use magpie_partitions::{Direct, ShareTarget};
-use magpie_state::{Epoch, NodeId, PublishHead, Record, encode_publish};
+use magpie_state::{Epoch, NodeId, PublishHead, Reach, Record, encode_publish};
 
 /// No link reaches this sequence number. A higher one from a peer closes the link, so that counting cannot overflow.
 pub const NUMBER_MAX: u64 = u64::MAX / 2;
@@ -41,7 +41,7 @@ pub(crate) fn encode(message: &Direct, node: NodeId, plain: bool) -> Bytes {
         epoch: Epoch::default(),
         qos: message.qos,
         retain: message.retain,
-        retain_only: false,
+        reach: Reach::Subscribers,
         published_ms: message.published_ms,
         dedup: None,
         key: None,

@@ -1,4 +1,4 @@
-//! Delivers the QoS 0 messages of a log (wills and scheduled messages) to share groups, and counts them as skipped by sinks.
+//! Delivers the QoS 0 messages of a log (wills and scheduled messages) to share groups, and counts them for the sinks that skip them.
 //!
 //! Partition leaders do not assign QoS 0 messages from the log to members. As for any other QoS 0 message, the publishing node chooses the
 //! member.
@@ -19,7 +19,7 @@ pub(crate) async fn hand_over(
     messages: &[Publish],
 ) {
     let at_most_once = messages.iter().filter(|it| it.qos == QoS::AtMostOnce);
-    (forwarder.count_skipped)(&mut at_most_once.clone().map(|it| &it.message.topic));
+    (forwarder.count_skipped)(&mut at_most_once.clone().map(|it| (&it.message.topic, it.qos)));
     let (mut here, mut elsewhere) = (Vec::new(), Vec::new());
     for publish in at_most_once {
         let shares = forwarder.choose_shares(&publish.message.topic);

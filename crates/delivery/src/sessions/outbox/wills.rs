@@ -111,7 +111,7 @@ mod tests {
     use std::time::Duration;
 
     use magpie_codec::{Message, QoS, Text, TopicName};
-    use magpie_state::{ClientId, Epoch, PartitionId};
+    use magpie_state::{ClientId, Epoch, PartitionId, Reach};
     use parking_lot::Mutex;
 
     use super::*;
@@ -122,7 +122,7 @@ mod tests {
             epoch: Epoch(1),
             qos: QoS::AtLeastOnce,
             retain: false,
-            retain_only: false,
+            reach: Reach::Subscribers,
             published_ms: 0,
             dedup: None,
             key: None,

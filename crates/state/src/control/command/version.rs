@@ -30,6 +30,8 @@ impl Requirement {
     pub const SINK_RATE: Self = Self::new(Version::SINK_RATE, Some("rate"), "a sink's rate needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     /// The requirement of a sink that pauses only for several senders.
     pub const SINK_PAUSE_SENDERS: Self = Self::new(Version::SINK_PAUSE_SENDERS, Some("pause_senders"), "a sink's pause_senders needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    /// The requirement of a history rule or a sink that stores QoS 0 messages.
+    pub const STORED_QOS0: Self = Self::new(Version::STORED_QOS0, Some("qos0"), "storing QoS 0 messages needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     /// The requirement of `ctl dump`.
     pub const DUMPS: Self = Self::new(Version::DUMPS, None, "a dump needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     /// The requirement of `ctl apply`.
@@ -115,23 +117,27 @@ impl ControlCommand {
             Self::UseTopicMemberships => vec![Requirement::MEMBERSHIPS],
             Self::RecordBackup { started_ms: _, is_correction: false } => vec![Requirement::BACKUP_TIME],
             Self::RecordBackup { started_ms: _, is_correction: true } => vec![Requirement::BACKUP_TIME_CORRECTIONS],
-            Self::History(HistoryChange::Set { filter: _, retention_s: _, bytes_max: _, edit_within_s, announces_erasures, user_bytes_per_day, now_ms: _ }) => {
+            Self::History(HistoryChange::Set { filter: _, retention_s: _, bytes_max: _, edit_within_s, announces_erasures, stores_qos0, user_bytes_per_day, now_ms: _ }) => {
                 let rule = if *edit_within_s == 0 { Requirement::HISTORY } else { Requirement::EDITS };
                 let quota = (*user_bytes_per_day > 0).then_some(Requirement::HISTORY_QUOTA);
-                [rule].into_iter().chain(announces_erasures.then_some(Requirement::ERASURE_NOTICES)).chain(quota).collect()
+                [rule].into_iter().chain(announces_erasures.then_some(Requirement::ERASURE_NOTICES)).chain(quota).chain(stores_qos0.then_some(Requirement::STORED_QOS0)).collect()
             }
             Self::History(HistoryChange::Remove { filter: _ }) => vec![Requirement::HISTORY],
             Self::Sinks(SinkChange::Add(sink)) => match sink.start {
-                SinkStart::Now | SinkStart::History { from_ms: _ } => vec![Requirement::SINKS],
+                SinkStart::Now | SinkStart::History { from_ms: _ } => of_sink(sink.stores_qos0),
             },
+            Self::Sinks(SinkChange::Update { id: _, destination: _, bytes_max: _, stores_qos0 }) => of_sink(stores_qos0.is_some()),
             Self::Sinks(
-                SinkChange::Update { id: _, destination: _, bytes_max: _ }
-                | SinkChange::Pause(_) | SinkChange::Resume(_) | SinkChange::Remove(_)
+                SinkChange::Pause(_) | SinkChange::Resume(_) | SinkChange::Remove(_)
                 | SinkChange::Fail { revision: _, reason: _ } | SinkChange::Suspend { revision: _ },
             ) => vec![Requirement::SINKS],
             Self::Access(change) => of_access(change),
         }
     }
+}
+
+fn of_sink(names_qos0: bool) -> Vec<Requirement> {
+    [Requirement::SINKS].into_iter().chain(names_qos0.then_some(Requirement::STORED_QOS0)).collect()
 }
 
 fn of_access(change: &Change) -> Vec<Requirement> {

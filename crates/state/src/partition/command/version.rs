@@ -44,13 +44,15 @@ impl PartitionCommand {
             Self::CompleteErasures { upto: _, now_ms: _ } | Self::TrimErasureRecord(RecordLimits { from_ms: _, bytes_max: _ }) => Version::ERASURE_RECORD,
             Self::Backfill(_) => Version::MEMBERSHIP_DIRECTORY,
             Self::DeferErasures { upto: _, cleared: _, now_ms: _ } => Version::DEFERRED_ERASURES,
-            Self::Sinks(command) => match **command {
-                SinkCommand::Rules(_) | SinkCommand::Step(_) => Version::SINKS,
+            Self::Sinks(command) => match &**command {
+                SinkCommand::Rules(it) => Version::newest_of(&it.rules, |rule| Version::STORED_QOS0.when(rule.stores_qos0)).max(Version::SINKS),
+                SinkCommand::Step(_) => Version::SINKS,
             },
             Self::History(command) => match command {
                 HistoryCommand::Rules(it) => {
                     let quotas = Version::newest_of(&it.rules, |rule| Version::HISTORY_QUOTA.when(rule.user_bytes_per_day > 0));
-                    Version::newest_of(&it.rules, |rule| Version::EDITS.when(rule.edit_within_s > 0).max(Version::ERASURE_NOTICES.when(rule.announces_erasures))).max(Version::HISTORY).max(quotas)
+                    let qos0 = Version::newest_of(&it.rules, |rule| Version::STORED_QOS0.when(rule.stores_qos0));
+                    Version::newest_of(&it.rules, |rule| Version::EDITS.when(rule.edit_within_s > 0).max(Version::ERASURE_NOTICES.when(rule.announces_erasures))).max(Version::HISTORY).max(quotas).max(qos0)
                 }
                 HistoryCommand::Floor { rule: _, floor: _ } => Version::HISTORY,
                 HistoryCommand::Drop { rule: _, floor: _, last_missing: _ } | HistoryCommand::Gap { rule: _, gap: _ } => Version::HISTORY_GAPS,

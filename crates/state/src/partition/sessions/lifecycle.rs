@@ -11,7 +11,7 @@ use super::{Effect, Sessions, cursors, key, tables};
 use crate::partition::events::EventKind;
 use crate::partition::memory::Headroom;
 use crate::{
-    ClientId, CloseKind, Condition, Epoch, Inflight, NodeIncarnation, Position, Publish,
+    ClientId, CloseKind, Condition, Epoch, Inflight, NodeIncarnation, Position, Publish, Reach,
     SessionProgress, StoredWill, Version,
 };
 
@@ -515,7 +515,7 @@ fn encode_will(new: &NewConnection<'_>, stored: &StoredWill, version: Version) -
         qos: will.qos,
         // [MQTT-3.1.2-14], [MQTT-3.1.2-15], [MQTT-3.1.2-16 v3.1.1], [MQTT-3.1.2-17 v3.1.1]
         retain: will.retain,
-        retain_only: false,
+        reach: Reach::Subscribers,
         published_ms: stored.publish_ms,
         dedup: None,
         key: None,

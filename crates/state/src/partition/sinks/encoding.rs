@@ -3,9 +3,10 @@
 use bytes::{BufMut, Bytes};
 
 use super::{
-    SinkCommand, SinkCursor, SinkProgress, SinkRule, SinkRules, SinkStep, SinkWindow, Sinks, table,
+    Qos0Periods, SinkCommand, SinkCursor, SinkProgress, SinkRule, SinkRules, SinkStep, SinkWindow,
+    Sinks, table,
 };
-use crate::wire::{Decoded, Wire, layout, read, read_compact, read_whole};
+use crate::wire::{Decoded, Wire, layout, read, read_compact};
 use crate::{DecodeError, Publish};
 
 layout! {
@@ -15,13 +16,34 @@ layout! {
     }
 }
 layout! { struct SinkRules { revision, rules } }
-layout! { struct SinkRule { id, filters: read_compact, reads_history, is_suspended } }
 layout! { struct SinkCursor { done, window } }
 layout! { struct SinkWindow { upto, topic: read_compact, position } }
-layout! { struct Sinks { revision, sinks } }
 layout! {
     struct SinkProgress {
         id, start, cursor, delivered, dead_letters, missed, filters: read_compact, gaps,
+    }
+}
+
+impl Wire for SinkRule {
+    fn put(&self, out: &mut impl BufMut) {
+        self.id.put(out);
+        self.filters.put(out);
+        self.reads_history.put(out);
+        [self.is_suspended, self.stores_qos0].put(out);
+    }
+
+    fn read(buf: &mut Bytes, what: &'static str) -> Decoded<Self> {
+        let id = read(buf, what)?;
+        let filters = read_compact(buf, what)?;
+        let reads_history = read(buf, what)?;
+        let [is_suspended, stores_qos0] = read(buf, what)?;
+        Ok(Self {
+            id,
+            filters,
+            reads_history,
+            is_suspended,
+            stores_qos0,
+        })
     }
 }
 
@@ -53,11 +75,19 @@ impl Sinks {
     }
 
     pub(in crate::partition) fn value(&self) -> Option<Vec<u8>> {
-        self.key().map(|_| self.to_row())
+        self.key()?;
+        let mut out = self.revision.to_row();
+        self.sinks.put(&mut out);
+        self.qos0.put_trailing(&mut out);
+        Some(out)
     }
 
-    pub(in crate::partition) fn load(&mut self, value: Bytes) -> Result<(), DecodeError> {
-        *self = read_whole(value, "sinks")?;
+    pub(in crate::partition) fn load(&mut self, mut value: Bytes) -> Result<(), DecodeError> {
+        *self = Self {
+            revision: read(&mut value, "sinks")?,
+            sinks: read(&mut value, "sinks")?,
+            qos0: Qos0Periods::read_trailing(value)?,
+        };
         Ok(())
     }
 }

@@ -8,6 +8,7 @@ fn rules(revision: u64, sinks: &[(u64, bool)]) -> PartitionCommand {
         filters: vec![filter("a/#"), filter("+/b")],
         reads_history: id == 9,
         is_suspended,
+        stores_qos0: false,
     };
     let rules = sinks.iter().map(rule).collect();
     PartitionCommand::Sinks(Box::new(SinkCommand::Rules(SinkRules { revision, rules })))
@@ -83,7 +84,9 @@ fn a_suspended_sink_counts_exactly_the_messages_that_it_does_not_collect() {
     let missed: Vec<_> = replica.state.sinks().iter().map(|it| it.missed).collect();
     assert_eq!(missed, [6, 0]);
     let series = replica.state.series().remove(0);
-    let taken = sent_at.iter().map(|at| series.takes(*at, &topic("a/b")));
+    let taken = sent_at
+        .iter()
+        .map(|at| series.takes(*at, &topic("a/b"), false));
     assert!(taken.eq([true, false, false, true, false]));
 
     replica.apply(&step(

@@ -518,6 +518,7 @@ fn every_child_has_the_history_rules_with_its_parents_floor() {
         now_ms: 5,
         edit_within_s: 0,
         announces_erasures: false,
+        stores_qos0: false,
         user_bytes_per_day: 0,
     };
     rules.apply(set).unwrap();
@@ -545,6 +546,7 @@ fn every_child_continues_a_sink_at_its_parents_cursor_and_one_keeps_the_counters
         filters: vec![filter("#")],
         reads_history: true,
         is_suspended: false,
+        stores_qos0: true,
     };
     let rules = SinkRules {
         revision: 1,

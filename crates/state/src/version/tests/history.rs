@@ -18,6 +18,7 @@ fn history_bytes_do_not_change_and_raise_a_state_to_version_4() {
         now_ms: 1_700_000_000_123,
         edit_within_s: 0,
         announces_erasures: false,
+        stores_qos0: false,
         user_bytes_per_day: 0,
     };
     let filter = "other".to_owned();
@@ -66,6 +67,7 @@ fn gap_bytes_do_not_change_and_raise_a_state_to_version_5() {
         now_ms: 3,
         edit_within_s: 0,
         announces_erasures: false,
+        stores_qos0: false,
         user_bytes_per_day: 0,
     };
     rules.apply(set).expect("a valid rule");

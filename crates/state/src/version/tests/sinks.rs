@@ -18,6 +18,7 @@ fn the_bytes_of_sinks_do_not_change() {
             id: 1,
             destination: None,
             bytes_max: Some(1 << 20),
+            stores_qos0: None,
         },
         SinkChange::Fail { revision, reason },
         SinkChange::Suspend { revision },
@@ -65,4 +66,36 @@ fn the_bytes_of_sinks_do_not_change() {
         lines.iter().for_each(|line| println!("{line}"));
     }
     assert_eq!(lines, GOLDEN.lines().collect::<Vec<_>>());
+}
+
+#[test]
+fn the_option_qos0_needs_data_format_8_wherever_it_is_named() {
+    let mut added = sink("db");
+    added.stores_qos0 = true;
+    let mut control = ControlState::default();
+    let update = SinkChange::Update {
+        id: 1,
+        destination: None,
+        bytes_max: None,
+        stores_qos0: Some(true),
+    };
+    let rule =
+        r#"{"Set":{"filter":"a","retention_s":1,"bytes_max":2,"stores_qos0":true,"now_ms":3}}"#;
+    let commands = [
+        ControlCommand::Sinks(SinkChange::Add(added)),
+        ControlCommand::Sinks(update),
+        ControlCommand::History(serde_json::from_str(rule).expect("a change")),
+    ];
+    for (index, command) in (1..).zip(commands) {
+        assert_eq!(command.version(), Version(8));
+        control.apply(index, &command.encode());
+    }
+    let history = crate::partition::HistoryCommand::Rules(control.history().clone());
+    for command in [
+        PartitionCommand::History(history),
+        PartitionCommand::Sinks(Box::new(SinkCommand::Rules(control.sinks().rules()))),
+    ] {
+        assert_eq!(command.version(), Version(8));
+        assert_eq!(PartitionCommand::decode(&command.encode()), Ok(command));
+    }
 }
