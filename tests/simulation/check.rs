@@ -17,6 +17,7 @@ mod owed;
 mod push;
 mod remains;
 mod retained;
+mod sensors;
 mod sessions;
 mod wills;
 mod workers;
@@ -71,6 +72,7 @@ pub(crate) fn safety(record: &Record) -> Vec<Violation> {
     push::names_only_recipients(record, &mut found);
     workers::share_exactly_once(record, &mut found);
     workers::sink_gives_up_nothing_else(record, &mut found);
+    sensors::lists_are_accurate(record, &mut found);
     found.0
 }
 
@@ -101,6 +103,7 @@ pub(crate) fn liveness(record: &Record) -> Vec<Violation> {
     workers::group_gets_all(record, &mut found);
     remains::reach_the_sink(record, &mut found);
     workers::sink_gets_all(record, &mut found);
+    sensors::sink_gets_all(record, &mut found);
     found.0
 }
 

@@ -101,6 +101,9 @@ pub(crate) struct Plan {
     /// Whether the cluster begins as the restore of an import, which has the chat [`IMPORTED`].
     #[serde(default)]
     pub(crate) is_imported: bool,
+    /// Whether sensors publish at QoS 0 beside the steps, to a rule and a sink with `qos0`.
+    #[serde(default)]
+    pub(crate) has_sensors: bool,
     /// The history rule at the start.
     pub(crate) rule: Option<Rule>,
     pub(crate) sink: Option<Sink>,

@@ -3,6 +3,7 @@
 mod amendments;
 mod chats;
 mod payload;
+pub(crate) mod sensors;
 mod time;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,6 +45,7 @@ pub(crate) struct Record {
     /// The broker's ids of the originals whose deletes a webhook has accepted.
     pub(crate) sunk_deletes: BTreeSet<String>,
     pub(crate) dead_letters: BTreeSet<MessageId>,
+    pub(crate) sensors: sensors::Fleet,
     pub(crate) faults: Vec<(Trouble, Span)>,
     pub(crate) wrong_clocks: Vec<WrongClock>,
     /// Each run of a node's process, with its machine.
@@ -394,6 +396,7 @@ impl Record {
             sunk: Vec::new(),
             sunk_deletes: BTreeSet::new(),
             dead_letters: BTreeSet::new(),
+            sensors: sensors::Fleet::default(),
             faults: Vec::new(),
             revocations: Vec::new(),
             restores: Vec::new(),

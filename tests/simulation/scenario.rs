@@ -18,7 +18,7 @@ use crate::workload::backups;
 use crate::workload::device::Device;
 use crate::workload::{
     backend, cached_device, changes, deletions, faults, import, moderator, other_broker, receiver,
-    rollback, settings, teardown,
+    rollback, sensors, settings, teardown,
 };
 use crate::world::World;
 
@@ -39,7 +39,11 @@ pub(crate) async fn play(world: &Rc<World>) -> Result<(), Violation> {
             Rc::clone(&is_over),
         ))
     }));
+    let fleet = world
+        .within("the fleet's set-up", sensors::start(world))
+        .await?;
     follow_plan(world, &devices).await?;
+    world.within("the fleet stops", fleet.finish(world)).await?;
     settle(world, &mut devices).await?;
     is_over.set(true);
     world

@@ -33,6 +33,7 @@ mod rebalance;
 pub(crate) mod receiver;
 mod refill;
 pub(crate) mod rollback;
+pub(crate) mod sensors;
 mod session;
 pub(crate) mod settings;
 mod slips;

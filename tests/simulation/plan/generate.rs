@@ -197,6 +197,7 @@ impl Plan {
         it.drop_unsuitable_faults();
         it.maybe_add_ordered_queue();
         it.maybe_add_connection_events();
+        it.maybe_add_sensors();
         it.maybe_fill_memory_instead();
         it.plan
     }
@@ -277,6 +278,7 @@ impl Generator {
             has_lasting_watches: false,
             has_backup_parts: rng.bool(),
             is_imported: false,
+            has_sensors: false,
             rule: (has_history && (has_edits || rng.u8(..5) > 0)).then(|| pick(&mut rng, &RULES)),
             sink: pick(
                 &mut rng,

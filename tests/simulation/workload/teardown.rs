@@ -2,7 +2,7 @@
 
 use super::api::{Request, in_path};
 use super::changes::{UNUSED, membership, rule_request};
-use super::import;
+use super::{import, sensors};
 use crate::plan::{CHATS, GROUPS, USERS};
 use crate::world::World;
 
@@ -24,6 +24,9 @@ pub(crate) async fn delete_all(world: &World) {
     }
     if world.plan.is_imported {
         requests.extend(import::removals());
+    }
+    if world.plan.has_sensors {
+        requests.extend(sensors::removals());
     }
     // With the two observers.
     requests

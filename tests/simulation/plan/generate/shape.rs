@@ -45,6 +45,27 @@ impl Generator {
             _ => true,
         });
     }
+
+    /// Some steps count the cluster's clients or fill its limits, and would see those of a fleet.
+    pub(super) fn maybe_add_sensors(&mut self) {
+        let needs_quiet = |(_, step): &(u64, Step)| {
+            matches!(
+                step,
+                Step::Fault(
+                    Fault::ConnectionEvents
+                        | Fault::Fleet
+                        | Fault::Greed
+                        | Fault::Hoard
+                        | Fault::ObservedRebalance
+                        | Fault::ObservedSlow(_),
+                    _
+                )
+            )
+        };
+        let plan = &mut self.plan;
+        plan.has_sensors =
+            plan.has_history && plan.seed % 4 == 1 && !plan.steps.iter().any(needs_quiet);
+    }
 }
 
 const fn needs_no_spare_replica(fault: &Fault) -> bool {
