@@ -57,7 +57,9 @@ def test_history_rules_are_added_changed_and_removed(page, nodes):
     page.see("512 KiB")
     page.press("Edit kept/#")
     page.fill("Daily quota", "0")
+    page.tick("Also keep QoS 0 messages")
     page.press("Save")
+    page.see("With QoS 0 messages")
     wait_until("the quota is removed", 15, lambda: limits(nodes[1]) == [("kept/#", 36 * 3600, 3 << 29, 0)])
 
 
@@ -131,7 +133,9 @@ def test_a_sink_is_probed_paused_changed_and_resumed_and_shows_its_lag_but_no_se
         status = 200
         page.press("Edit archive")
         page.fill("Signing secrets", "\n".join(SECRETS))
+        page.tick("Also send QoS 0 messages")
         page.press("Save")
+        page.see("With QoS 0 messages")
         page.press("Resume archive")
         page.press("Resume")
         page.see("0 messages")
