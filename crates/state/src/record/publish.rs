@@ -10,7 +10,7 @@ use magpie_codec::{
 };
 
 use super::encoding::PUBLISH;
-use super::{Permit, PublishKey};
+use super::{Permit, PublishKey, Reach};
 use crate::wire::{
     Decoded, Wire, put_bytes, put_some, put_text, read, read_bytes, read_client, read_epoch,
     read_flags, read_if, read_packet_id, read_position, read_text, read_topic, read_u8, read_u32,
@@ -47,44 +47,6 @@ pub struct Publish {
     pub condition: Option<Condition>,
     /// The Application Message.
     pub message: Arc<Message>,
-}
-
-/// The readers for which a publish record is in the log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reach {
-    /// Subscribers receive the message from the log, and so do history and sinks.
-    Subscribers,
-    /// The record only stores the topic's retained message. Subscribers receive the message through
-    /// the direct class.
-    RetainedOnly,
-    /// The record is the copy of a QoS 0 message for history and sinks. Subscribers receive the
-    /// message through the direct class, and its RETAIN flag changes no retained message. Since
-    /// data format 8.
-    ArchiveOnly,
-}
-
-impl Reach {
-    /// Whether sessions may queue a message of this QoS.
-    pub(crate) fn is_queueable(self, qos: QoS) -> bool {
-        self == Self::Subscribers && qos > QoS::AtMostOnce
-    }
-
-    /// Reads the QoS and the reach from the first flags of a record.
-    pub(super) const fn of_flags(flags: u8) -> (QoS, Self) {
-        match QoS::from_u8(flags & QOS_MASK) {
-            None => (QoS::AtMostOnce, Self::ArchiveOnly),
-            Some(qos) if flags & RETAIN_ONLY != 0 => (qos, Self::RetainedOnly),
-            Some(qos) => (qos, Self::Subscribers),
-        }
-    }
-
-    const fn to_flags(self, qos: QoS) -> u8 {
-        match self {
-            Self::Subscribers => qos as u8,
-            Self::RetainedOnly => qos as u8 | RETAIN_ONLY,
-            Self::ArchiveOnly => ARCHIVE_ONLY,
-        }
-    }
 }
 
 /// A fact that held when a message was accepted, and is checked again before it takes effect.
@@ -167,12 +129,10 @@ impl PublishHead<'_> {
 }
 
 pub(super) const QOS_MASK: u8 = 0b0000_0011;
-/// This value of the QoS bits, which MQTT does not have, stands for [`Reach::ArchiveOnly`].
-const ARCHIVE_ONLY: u8 = 3;
 pub(super) const RETAIN: u8 = 0b0000_0100;
 pub(super) const PROPERTIES: u8 = 0b0000_1000;
 pub(super) const DEDUP: u8 = 0b0001_0000;
-const RETAIN_ONLY: u8 = 0b0010_0000;
+pub(super) const RETAIN_ONLY: u8 = 0b0010_0000;
 /// A second byte of flags follows the deduplication fields.
 pub(super) const MORE: u8 = 0b0100_0000;
 /// The sender precedes the topic. Since data format 4. It does not affect the state, so it is no reason to [read](PublishHead::must_read) a batch.
@@ -556,11 +516,6 @@ pub(crate) fn stamp(record: &mut [u8], published_ms: u64) {
 /// Whether the bytes of a record are those of a publish.
 pub(crate) fn is_publish(record: &[u8]) -> bool {
     record.first() == Some(&PUBLISH)
-}
-
-/// Whether the bytes of a record are those of a publish for the [archive](Reach::ArchiveOnly).
-pub(crate) fn is_archive_only(record: &[u8]) -> bool {
-    matches!(record, [PUBLISH, flags, ..] if flags & QOS_MASK == ARCHIVE_ONLY)
 }
 
 /// Appends the properties of a message.
