@@ -51,7 +51,7 @@ impl Import {
         }
         let mut history = History::new(&scratch, rules, &header);
         let index = timeline.number(&mut references, &mut history, &mut members, &findings)?;
-        references.resolve(&mut history, &mut members, &findings)?;
+        references.resolve(&scratch, &mut history, &mut members, &findings)?;
         let rules = Vec::from_iter(history.rules.iter_mut().map(|it| it.settle(&findings)));
         let max_packet_size = history.message_bytes_max as u64;
 

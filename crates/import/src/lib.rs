@@ -9,7 +9,8 @@
 //! ```
 //!
 //! `timeline` gives each message its position, and `references` translates the old ids that
-//! messages and markers name. A record skips the passes that have nothing to add to it.
+//! messages name, and with `places` those of markers. A record skips the passes that have nothing
+//! to add to it.
 
 mod error;
 mod findings;
@@ -19,11 +20,13 @@ mod input;
 mod line;
 mod members;
 mod output;
+mod places;
 mod record;
 mod references;
 mod report;
 mod rules;
 mod sorter;
+mod target;
 mod timeline;
 
 pub use error::Error;

@@ -1,5 +1,6 @@
 //! Parses one line of the input, and checks all that does not depend on other lines.
 
+mod dumped;
 mod fields;
 
 use std::borrow::Cow;
@@ -19,6 +20,7 @@ use fields::{Fields, Parsed, Value};
 
 /// The highest value of `session.max_packet_size`.
 const BODY_BYTES_MAX: usize = 8 << 20;
+const TOO_LARGE: &str = "the message is larger than 8 MiB: store its content elsewhere";
 /// Clients trust these user properties, because only the broker writes them.
 const RESERVED: [&str; 6] = [
     ID_PROPERTY,
@@ -44,6 +46,7 @@ pub(crate) struct Message<'a> {
     topic: TopicName,
     id: Cow<'a, str>,
     link: Option<(Link, Cow<'a, str>)>,
+    is_dumped: bool,
     time_ms: u64,
     sender: Cow<'a, str>,
     flags: u8,
@@ -62,7 +65,7 @@ impl<'a> Line<'a> {
         if !line.starts_with('{') {
             return Err("expected one JSON object on each line".into());
         }
-        let mut fields = Fields::parse(line).map_err(|error| explain_syntax(line, &error))?;
+        let mut fields = Fields::parse(line).map_err(|error| explain_syntax(line, &error))??;
         let kind = fields.required("type", Value::name)?;
         let parsed = match &*kind {
             "rule" => Self::Rule(rule(&mut fields)?),
@@ -87,6 +90,7 @@ impl Message<'_> {
             topic: self.topic.as_str(),
             id: &self.id,
             link: self.link.as_ref().map(|(link, target)| (*link, &**target)),
+            is_dumped: self.is_dumped,
             time_ms: self.time_ms,
             sender: self.sender.as_bytes(),
             flags: self.flags,
@@ -125,10 +129,12 @@ fn rule(fields: &mut Fields<'_>) -> Parsed<HistoryRule> {
 }
 
 fn message<'a>(fields: &mut Fields<'a>, latest_ms: u64) -> Parsed<Message<'a>> {
+    let is_dumped = dumped::is_message(fields);
+    fields.trust_units(is_dumped);
     let topic = fields.required("topic", Value::checked)?;
     let id = fields.optional("id", Value::name)?.unwrap_or_default();
     let time_ms = fields.time(["time", "time_ms"], latest_ms)?;
-    let sender = fields.optional("sender", Value::name)?.unwrap_or_default();
+    let sender = fields.optional("sender", sender)?.unwrap_or_default();
     let payload = fields.bytes(["payload", "payload_base64"])?;
     let mut link = None;
     for kind in Link::ALL {
@@ -154,17 +160,27 @@ fn message<'a>(fields: &mut Fields<'a>, latest_ms: u64) -> Parsed<Message<'a>> {
         &payload.unwrap_or_default(),
     );
     if body.len() > BODY_BYTES_MAX {
-        return Err("the message is larger than 8 MiB: store its content elsewhere".into());
+        return Err(TOO_LARGE.into());
     }
     Ok(Message {
         topic,
         id,
         link,
+        is_dumped,
         time_ms: time_ms.ok_or("\"time\" or \"time_ms\" is missing")?,
         sender,
         flags,
         body,
     })
+}
+
+/// A token or an HTTP authenticator can give a client any user name that MQTT allows.
+fn sender(value: Value<'_>) -> Parsed<Cow<'_, str>> {
+    let name = value.word()?;
+    if name.is_empty() || name.contains('\0') {
+        return Err("expected a name without U+0000; null stands for none".into());
+    }
+    Ok(name)
 }
 
 fn properties(fields: &mut Fields<'_>) -> Parsed<MessageProperties> {
@@ -190,25 +206,38 @@ fn properties(fields: &mut Fields<'_>) -> Parsed<MessageProperties> {
 
 fn user_properties(value: Value<'_>) -> Parsed<UserProperties> {
     let text = |it: &str| Text::try_from(it).map_err(|error| error.to_string());
-    let pairs = value.pairs()?.into_iter().map(|(name, value)| {
-        if RESERVED.contains(&&*name) {
+    let mut pairs = UserProperties::default();
+    let mut bytes = 0;
+    value.for_each_pair(|name, value| {
+        if RESERVED.contains(&name) {
             return Err(format!("{name} is reserved for the broker"));
         }
-        Ok((text(&name)?, text(&value.text()?)?))
-    });
-    pairs.collect()
+        let value = value.text()?;
+        // Each text is stored with its length.
+        bytes += name.len() + value.len() + 2 * size_of::<u16>();
+        if bytes > BODY_BYTES_MAX {
+            return Err(TOO_LARGE.into());
+        }
+        pairs.push((text(name)?, text(&value)?));
+        Ok(())
+    })?;
+    Ok(pairs)
 }
 
 fn mentions(value: Value<'_>) -> Parsed<UserProperties> {
-    let users = value.list()?;
-    if users.len() > MENTIONS_MAX {
-        return Err(format!("expected at most {MENTIONS_MAX} users"));
-    }
-    let mention = |user: Value<'_>| Ok((Text::from_static(MENTION_PROPERTY), user.checked()?));
-    users.into_iter().map(mention).collect()
+    let mut pairs = UserProperties::default();
+    value.for_each_element(|user| {
+        if pairs.len() == MENTIONS_MAX {
+            return Err(format!("expected at most {MENTIONS_MAX} users"));
+        }
+        pairs.push((Text::from_static(MENTION_PROPERTY), user.checked()?));
+        Ok(())
+    })?;
+    Ok(pairs)
 }
 
 fn membership<'a>(fields: &mut Fields<'a>, latest_ms: u64) -> Parsed<Membership<'a>> {
+    fields.trust_units(dumped::is_membership(fields));
     let user = fields.required("user", Value::name)?;
     let filter = fields.required("filter", group_filter)?;
     let history = fields.optional("history", |it| match &*it.text()? {

@@ -53,7 +53,11 @@ pub(crate) enum Bookmark {
 /// The source of a bookmark's position, the best first.
 pub(crate) enum Evidence {
     Id,
+    /// The id names a message, but the position may cover other messages than in the source.
+    DoubtfulId,
     Time,
+    /// The id names no message that the chat shows, and the position is an estimate.
+    Nearby,
     None,
 }
 
@@ -245,8 +249,12 @@ impl Reader<'_> {
         while let Some(mut answer) = self.records.peek_in(key) {
             let bookmark = usize::from(answer.get_u8());
             if found[bookmark].is_none() {
-                if answer.get_u8() == Evidence::None as u8 {
+                let evidence = answer.get_u8();
+                if evidence == Evidence::None as u8 {
                     Bookmark::ALL[bookmark].report_unknown(origin, self.findings);
+                } else if [Evidence::DoubtfulId as u8, Evidence::Nearby as u8].contains(&evidence) {
+                    let what = "markers that may be misplaced, because the times do not confirm the order of the ids";
+                    self.findings.warn(origin, what);
                 }
                 found[bookmark] = Some(Position(answer.get_u64()));
             }

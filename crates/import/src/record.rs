@@ -18,6 +18,8 @@ pub(crate) struct Draft<'a> {
     pub(crate) id: &'a str,
     /// Its relation to the message with this id.
     pub(crate) link: Option<(Link, &'a str)>,
+    /// A dump has written it, so its ids ascend with the messages, whatever their times are.
+    pub(crate) is_dumped: bool,
     pub(crate) time_ms: u64,
     pub(crate) sender: &'a [u8],
     pub(crate) flags: u8,
@@ -34,12 +36,12 @@ pub(crate) enum Link {
     Event,
 }
 
-/// Ids of one kind, other than `Text`, ascend with their messages.
+/// The form of an id. It does not show that the ids ascend with their messages.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IdKind {
-    Integer,
-    /// A message id from a dump. These last characters identify its cluster.
-    Dumped([u8; 4]),
+    Integer(u64),
+    /// The form of a message id. In a dump, these last characters identify the cluster.
+    Message([u8; 4]),
     Text,
 }
 
@@ -53,6 +55,7 @@ impl<'a> Draft<'a> {
         if let Some((_, target)) = self.link {
             put_name(out, target);
         }
+        out.push(self.is_dumped.into());
         out.put_u64(self.time_ms);
         put_name(out, self.sender);
         out.push(self.flags);
@@ -67,6 +70,7 @@ impl<'a> Draft<'a> {
             link: Link::ALL
                 .get(usize::from(rest.get_u8()))
                 .map(|link| (*link, take_name(&mut rest))),
+            is_dumped: rest.get_u8() != 0,
             time_ms: rest.get_u64(),
             sender: take_name_bytes(&mut rest),
             flags: rest.get_u8(),
@@ -87,6 +91,11 @@ impl<'a> Draft<'a> {
     pub(crate) fn is_amendment(&self) -> bool {
         self.link
             .is_some_and(|(link, _)| link.amendment().is_some())
+    }
+
+    /// Whether a chat shows it as a message of its own.
+    pub(crate) fn is_shown(&self) -> bool {
+        !self.is_amendment() && !self.archived().is_quiet()
     }
 }
 
@@ -132,27 +141,33 @@ impl Link {
 impl IdKind {
     pub(crate) fn of(id: &str) -> Self {
         // A message id may consist of digits, but is longer than any signed 64-bit number.
-        if id.len() < 20 && id.bytes().all(|it| it.is_ascii_digit()) {
-            return Self::Integer;
+        if id.len() < 20
+            && id.bytes().all(|it| it.is_ascii_digit())
+            && let Ok(value) = id.parse()
+        {
+            return Self::Integer(value);
         }
         match (id.parse::<MessageId>(), id.as_bytes().last_chunk()) {
-            (Ok(_), Some(mark)) => Self::Dumped(*mark),
+            (Ok(_), Some(mark)) => Self::Message(*mark),
             _ => Self::Text,
         }
     }
 }
 
-/// Appends the key of an old id. Shorter ids come first, so that integers sort by their values.
+/// Appends the key of an old id. Integers come first, in the order of their values.
 pub(crate) fn put_id(out: &mut Vec<u8>, topic: &str, id: &str) {
     put_name(out, topic);
-    out.put_u16(id.len() as u16);
+    out.put_u64(match IdKind::of(id) {
+        IdKind::Integer(value) => value,
+        IdKind::Message(_) | IdKind::Text => u64::MAX,
+    });
     put_name(out, id);
 }
 
 /// The reverse of [`put_id`].
 pub(crate) fn take_id<'a>(rest: &mut &'a [u8]) -> (&'a str, &'a str) {
     let topic = take_name(rest);
-    rest.advance(2);
+    rest.advance(size_of::<u64>());
     (topic, take_name(rest))
 }
 

@@ -1,10 +1,13 @@
 //! The pass by old id: each message meets the messages and the memberships that name it.
 //!
 //! ```text
-//! record = topic id TARGET position origin time is_amendment [expiry]
+//! record = topic id TARGET target
 //!        | topic id (DELETE | LINK) position draft
 //!        | topic id QUERY query
 //! ```
+//!
+//! An edit, a delete or a reaction moves behind the message that it names, and so gets another id.
+//! The messages that name such a message therefore wait for a second round.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -14,15 +17,17 @@ use bytes::{Buf as _, BufMut as _};
 use magpie_codec::{Amendment, MessageId, Text};
 use magpie_state::{Archived, PartitionId, Position};
 
-use crate::findings::{Findings, Origin};
+use crate::findings::Findings;
 use crate::history::History;
-use crate::members::{Evidence, Members};
+use crate::members::Members;
+use crate::places::Places;
 use crate::record::{Draft, IdKind, Link, put_id, take_id};
 use crate::rules::FLOOR;
-use crate::sorter::Sorter;
+use crate::sorter::{Sorted, Sorter};
+use crate::target::Target;
 
 /// The ordinal of a message within its log index. The one below stands for a missing message that
-/// it names, and those above are for edits and deletes that must move behind it.
+/// it names, and those above are for the messages that must move behind it.
 pub(crate) const ORDINAL: u32 = 1;
 /// The ordinals of the missing messages that follow a message in a dump. Further ones share the last.
 const VACANCIES: RangeInclusive<u32> = 0x8000..=0xfffe;
@@ -34,16 +39,6 @@ const LINK: u8 = 2;
 const QUERY: u8 = 3;
 
 pub(crate) struct References(Sorter);
-
-/// The message that has an id.
-#[derive(Clone, Copy)]
-struct Target {
-    position: Position,
-    origin: Origin,
-    time_ms: u64,
-    is_amendment: bool,
-    expires_ms: Option<u64>,
-}
 
 /// The state of the pass within the records of one id.
 #[derive(Default)]
@@ -62,22 +57,32 @@ impl References {
 
     /// Notes the id of a message, and takes the whole message if it has a link.
     pub(crate) fn add_message(&mut self, position: Position, draft: &Draft<'_>) -> io::Result<()> {
-        if !draft.id.is_empty() {
-            self.0.push(|out| {
-                put_id(out, draft.topic, draft.id);
-                out.push(TARGET);
-                Target::put(position, draft, out);
-            })?;
+        let target = Target::of(position, draft);
+        // A message without an id shows that the chat's ids do not place every marker.
+        if !draft.id.is_empty() || target.is_shown {
+            self.add_target(draft.topic, draft.id, &target)?;
         }
-        if let Some((link, target)) = draft.link {
-            self.0.push(|out| {
-                put_id(out, draft.topic, target);
-                out.push(if link == Link::Delete { DELETE } else { LINK });
-                out.put_u64(position.0);
-                draft.put(out);
-            })?;
-        }
-        Ok(())
+        self.add_link(position, draft)
+    }
+
+    fn add_target(&mut self, topic: &str, id: &str, target: &Target) -> io::Result<()> {
+        self.0.push(|out| {
+            put_id(out, topic, id);
+            out.push(TARGET);
+            target.put(out);
+        })
+    }
+
+    fn add_link(&mut self, position: Position, draft: &Draft<'_>) -> io::Result<()> {
+        let Some((link, target)) = draft.link else {
+            return Ok(());
+        };
+        self.0.push(|out| {
+            put_id(out, draft.topic, target);
+            out.push(if link == Link::Delete { DELETE } else { LINK });
+            out.put_u64(position.0);
+            draft.put(out);
+        })
     }
 
     /// Requests the position of a message.
@@ -95,84 +100,111 @@ impl References {
 
     pub(crate) fn resolve(
         self,
+        scratch: &Path,
         history: &mut History,
         members: &mut Members,
         findings: &Findings,
     ) -> io::Result<()> {
+        let mut places = Places::new(scratch);
+        let mut later = Self::new(scratch);
         let mut records = self.0.finish()?;
+        let mut key = Vec::new();
         let mut last_topic = String::new();
-        let mut last_id = String::new();
-        let mut group = Group::default();
-        // The topic's last message among those whose ids have an order.
-        let mut lower = None;
-        while let Some(mut record) = records.peek() {
-            let (topic, id) = take_id(&mut record);
-            if topic != last_topic || id != last_id {
-                id.clone_into(&mut last_id);
-                group = Group::default();
-            }
+        while next_key(&records, &mut key) {
+            let (topic, id) = take_id(&mut &key[..]);
             if topic != last_topic {
                 topic.clone_into(&mut last_topic);
-                lower = None;
+                places.end_chat()?;
             }
             let kind = IdKind::of(id);
-            match record.get_u8() {
-                TARGET => {
-                    let target = Target::read(record);
-                    if let Some(other) = group.target.replace(target) {
-                        let what = format!("id {id:?} in {topic:?}");
-                        findings.duplicate(target.origin, other.origin, &what);
+            let mut group = Group::default();
+            let mut is_postponed = false;
+            while let Some(mut record) = records.peek_in(&key) {
+                match record.get_u8() {
+                    TARGET => {
+                        let target = Target::read(record);
+                        if let Some(other) = group.target.replace(target)
+                            && !id.is_empty()
+                        {
+                            let what = format!("id {id:?} in {topic:?}");
+                            findings.duplicate(target.origin, other.origin, &what);
+                        }
+                        places.add_message(kind, &target)?;
                     }
-                    if kind != IdKind::Text {
-                        lower = Some((kind, target.position));
+                    QUERY => places.ask(kind, group.target.as_ref(), record, members)?,
+                    _ => {
+                        let (position, draft) = (Position(record.get_u64()), Draft::read(record));
+                        if let Some(target) = group.target.filter(Target::may_move) {
+                            if !std::mem::replace(&mut is_postponed, true) {
+                                later.add_target(topic, id, &target)?;
+                            }
+                            later.add_link(position, &draft)?;
+                        } else {
+                            // Members see an edit only if they may see its original, so a missing
+                            // one keeps its place among their joins and cleared positions.
+                            if draft.is_dumped && group.target.is_none() && group.vacancy.is_none()
+                            {
+                                let vacancy = places.add_missing(kind, vacancy_after);
+                                group.vacancy = Some(vacancy.min(Position(position.0 - 1)));
+                            }
+                            group.link(position, draft, Some(&mut later), history, findings)?;
+                        }
                     }
                 }
-                QUERY => {
-                    let (evidence, position) = group.locate(kind, lower);
-                    members.answer(record, evidence, position)?;
-                }
-                _ => {
-                    let position = Position(record.get_u64());
-                    // Members see an edit only if they may see its original, so a missing one
-                    // keeps its place among their joins and cleared positions.
-                    let is_placed = group.target.is_some() || group.vacancy.is_some();
-                    if !is_placed && matches!(kind, IdKind::Dumped(_)) {
-                        let vacancy = vacancy_after(lower.map(|it| it.1));
-                        group.vacancy = Some(vacancy.min(Position(position.0 - 1)));
-                        lower = Some((kind, vacancy));
-                    }
-                    group.link(position, Draft::read(record), history, findings)?;
-                }
+                records.advance()?;
             }
-            records.advance()?;
+        }
+        places.finish(members)?;
+        later.resolve_postponed(history, findings)
+    }
+
+    /// The second round. A target that has moved has a second record, with a higher position.
+    fn resolve_postponed(self, history: &mut History, findings: &Findings) -> io::Result<()> {
+        let mut records = self.0.finish()?;
+        let mut key = Vec::new();
+        while next_key(&records, &mut key) {
+            let mut group = Group::default();
+            while let Some(mut record) = records.peek_in(&key) {
+                if record.get_u8() == TARGET {
+                    group.target = Some(Target::read(record));
+                } else {
+                    let position = Position(record.get_u64());
+                    group.link(position, Draft::read(record), None, history, findings)?;
+                }
+                records.advance()?;
+            }
         }
         Ok(())
     }
 }
 
-impl Group {
-    fn locate(&self, kind: IdKind, lower: Option<(IdKind, Position)>) -> (Evidence, Position) {
-        match (self.target, lower) {
-            (Some(target), _) => (Evidence::Id, target.position),
-            (None, Some((other, position))) if other == kind => (Evidence::Id, position),
-            (None, None) if kind != IdKind::Text => (Evidence::Id, Position::START),
-            (None, _) => (Evidence::None, Position::START),
-        }
-    }
+/// Copies the topic and the id of the next record to `key`. Returns false at the end.
+fn next_key(records: &Sorted, key: &mut Vec<u8>) -> bool {
+    let Some(record) = records.peek() else {
+        return false;
+    };
+    let mut rest = record;
+    take_id(&mut rest);
+    record[..record.len() - rest.len()].clone_into(key);
+    true
+}
 
-    /// Passes a message that names this id on to history, unless it has lost its purpose.
+impl Group {
+    /// Passes a message that names this id on to history, unless it has lost its purpose. `later`
+    /// is the next round, if there is one.
     fn link(
         &mut self,
         mut position: Position,
         mut draft: Draft<'_>,
+        later: Option<&mut References>,
         history: &mut History,
         findings: &Findings,
     ) -> io::Result<()> {
-        let (link, id) = draft.link.expect("only messages with a link come here");
+        let (link, _) = draft.link.expect("only messages with a link come here");
         let origin = draft.origin;
         // A database lacks the originals that were deleted, whose text must not return in an edit.
         // A dump has no such edits, but lacks the originals that have left history.
-        let is_gone = self.target.is_none() && !matches!(IdKind::of(id), IdKind::Dumped(_));
+        let is_gone = self.target.is_none() && !draft.is_dumped;
         if link == Link::Edit && (self.is_deleted || is_gone) {
             findings.warn(
                 origin,
@@ -180,8 +212,8 @@ impl Group {
             );
             return Ok(());
         }
-        if let Some(target) = self.target.filter(|_| draft.is_amendment()) {
-            if target.is_amendment {
+        if let Some(target) = self.target {
+            if draft.is_amendment() && target.is_amendment {
                 findings.conflict(origin, "it names an edit or a delete: name the original");
             }
             if link == Link::Delete && !std::mem::replace(&mut self.is_deleted, true) {
@@ -191,25 +223,15 @@ impl Group {
                 );
                 history.remove(target.position, draft.topic)?;
             }
-            if position < target.position {
-                self.moved += 1;
-                if ORDINAL + self.moved == *VACANCIES.start() {
-                    findings.conflict(
-                        origin,
-                        "too many edits precede their original: check the times",
-                    );
+            // Readers look for the reactions to a message behind it. A dump keeps its order.
+            let is_reaction = || later.is_some() && !draft.is_dumped && !draft.is_shown();
+            if position < target.position && (draft.is_amendment() || is_reaction()) {
+                position = self.move_behind(&target, &mut draft, findings);
+                if let Some(later) = later.filter(|_| !draft.id.is_empty()) {
+                    later.add_target(draft.topic, draft.id, &Target::of(position, &draft))?;
                 }
-                if draft.time_ms < target.time_ms {
-                    findings.warn(
-                        origin,
-                        "edits and deletes that get their original's later time",
-                    );
-                }
-                position = Position::at(target.position.index(), ORDINAL + self.moved);
-                draft.time_ms = target.time_ms;
             }
-        }
-        if self.target.is_none() && !draft.is_amendment() {
+        } else if !draft.is_amendment() {
             findings.warn(
                 origin,
                 "replies and reactions to a message that is not in the input",
@@ -227,6 +249,34 @@ impl Group {
                 ..draft
             },
         )
+    }
+
+    /// Gives a message the time of its target, and returns its position behind that.
+    fn move_behind(
+        &mut self,
+        target: &Target,
+        draft: &mut Draft<'_>,
+        findings: &Findings,
+    ) -> Position {
+        let index = target.position.index();
+        self.moved += 1;
+        // A target that has moved has no free ordinals behind it.
+        if ORDINAL + self.moved == *VACANCIES.start()
+            || target.position != Position::at(index, ORDINAL)
+        {
+            let cause = "too many lines precede the message that they name: check the times, and put the messages first";
+            findings.conflict(draft.origin, cause);
+        }
+        if draft.time_ms < target.time_ms {
+            let what = if draft.is_amendment() {
+                "edits and deletes that get their original's later time"
+            } else {
+                "reactions that get their message's later time"
+            };
+            findings.warn(draft.origin, what);
+        }
+        draft.time_ms = target.time_ms;
+        Position::at(index, (ORDINAL + self.moved).min(*VACANCIES.start()))
     }
 }
 
@@ -263,26 +313,4 @@ fn linked_body(
         &properties,
         &stored.message.payload,
     )
-}
-
-impl Target {
-    fn put(position: Position, draft: &Draft<'_>, out: &mut Vec<u8>) {
-        out.put_u64(position.0);
-        out.put_u64(draft.origin.0);
-        out.put_u64(draft.time_ms);
-        out.push(draft.is_amendment().into());
-        if let Some(expires_ms) = draft.archived().expires_ms() {
-            out.put_u64(expires_ms);
-        }
-    }
-
-    fn read(mut rest: &[u8]) -> Self {
-        Self {
-            position: Position(rest.get_u64()),
-            origin: Origin(rest.get_u64()),
-            time_ms: rest.get_u64(),
-            is_amendment: rest.get_u8() != 0,
-            expires_ms: rest.try_get_u64().ok(),
-        }
-    }
 }

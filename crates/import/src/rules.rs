@@ -35,6 +35,8 @@ pub(crate) struct Rule {
     /// By partition.
     series: Vec<Series>,
     messages: u64,
+    /// Whether it keeps a message that is not from a dump.
+    has_own_messages: bool,
 }
 
 #[derive(Clone, Default)]
@@ -74,6 +76,7 @@ impl Rules {
             now_ms,
             series: vec![Series::default(); partitions.into()],
             messages: 0,
+            has_own_messages: false,
         };
         self.0.into_values().map(begin).collect()
     }
@@ -123,6 +126,7 @@ impl Rule {
         if is_kept {
             series.bytes += bytes;
             self.messages += 1;
+            self.has_own_messages |= !draft.is_dumped;
         }
         is_kept
     }
@@ -148,8 +152,15 @@ impl Rule {
     pub(crate) fn settle(&mut self, findings: &Findings) -> RuleReport {
         let sizes = || self.series.iter().map(|it| it.bytes);
         let bytes_needed = sizes().max().unwrap_or(0) * self.series.len() as u64;
-        let bytes_max = self.budget(bytes_needed);
-        if bytes_max < bytes_needed {
+        let mut bytes_max = self.budget(bytes_needed);
+        if bytes_max < bytes_needed && !self.has_own_messages {
+            // Clients can fill a budget, and the estimate here is an upper bound.
+            findings.warn(
+                self.origin,
+                "rules whose budget is raised, to keep all messages of a dump",
+            );
+            bytes_max = bytes_needed;
+        } else if bytes_max < bytes_needed {
             let cause = format!(
                 "the budget would drop the oldest messages at once: raise \"bytes_max\" from \
                  {bytes_max} to at least {bytes_needed}, or leave it out"

@@ -18,6 +18,9 @@ const BATCH_BYTES: usize = if cfg!(test) { 2 << 10 } else { 16 << 20 };
 /// The runs of a merge share this much for their read buffers, down to a page each.
 const MERGE_BYTES: usize = 16 << 20;
 const BUFFER_BYTES: usize = 128 << 10;
+/// Keys have at most this length. A merge reads the rest of a longer record only when its turn has
+/// come, or it would hold a large message for each run.
+const KEY_BYTES_MAX: usize = 72 << 10;
 
 /// The start of a record. It decides most comparisons without a cache miss.
 type Prefix = (u64, u64, u64);
@@ -44,8 +47,17 @@ struct Run {
 /// The records of a [`Sorter`] in ascending order.
 pub(crate) struct Sorted {
     runs: Vec<BufReader<Run>>,
-    /// The next record of each unfinished run, and the number of that run.
-    heads: BinaryHeap<Reverse<(Prefix, Vec<u8>, usize)>>,
+    heads: BinaryHeap<Reverse<Head>>,
+}
+
+/// The next record of a run.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Head {
+    prefix: Prefix,
+    record: Vec<u8>,
+    /// The bytes of the record that are still in the run.
+    unread: usize,
+    run: usize,
 }
 
 impl Sorter {
@@ -82,11 +94,17 @@ impl Sorter {
         let buffered = |run| BufReader::with_capacity(capacity, run);
         let mut runs = Vec::from_iter(runs.into_iter().map(buffered));
         let mut heads = BinaryHeap::new();
-        for (number, run) in runs.iter_mut().enumerate() {
-            let mut record = Vec::new();
-            heads.push(Reverse((read_record(run, &mut record)?, record, number)));
+        for (run, reader) in runs.iter_mut().enumerate() {
+            let mut head = Head {
+                run,
+                ..Head::default()
+            };
+            head.read_start(reader)?;
+            heads.push(Reverse(head));
         }
-        Ok(Sorted { runs, heads })
+        let mut sorted = Sorted { runs, heads };
+        sorted.complete_first()?;
+        Ok(sorted)
     }
 
     fn into_runs(mut self) -> io::Result<Vec<Run>> {
@@ -161,7 +179,7 @@ impl Read for Run {
 
 impl Sorted {
     pub(crate) fn peek(&self) -> Option<&[u8]> {
-        self.heads.peek().map(|Reverse(head)| &head.1[..])
+        self.heads.peek().map(|Reverse(head)| &head.record[..])
     }
 
     /// The rest of the next record, if it begins with `key`.
@@ -171,26 +189,45 @@ impl Sorted {
 
     pub(crate) fn advance(&mut self) -> io::Result<()> {
         if let Some(mut head) = self.heads.peek_mut() {
-            let Reverse((prefix, record, number)) = &mut *head;
-            let run = &mut self.runs[*number];
+            let run = &mut self.runs[head.0.run];
             if run.fill_buf()?.is_empty() {
                 PeekMut::pop(head);
             } else {
-                *prefix = read_record(run, record)?;
+                head.0.read_start(run)?;
             }
+        }
+        self.complete_first()
+    }
+
+    fn complete_first(&mut self) -> io::Result<()> {
+        while let Some(mut first) = self.heads.peek_mut().filter(|it| it.0.unread > 0) {
+            let Head {
+                record,
+                unread,
+                run,
+                ..
+            } = &mut first.0;
+            let start = record.len();
+            record.resize(start + std::mem::take(unread), 0);
+            self.runs[*run].read_exact(&mut record[start..])?;
         }
         Ok(())
     }
 }
 
-fn read_record(run: &mut impl Read, record: &mut Vec<u8>) -> io::Result<Prefix> {
-    let mut length = [0; 4];
-    run.read_exact(&mut length)?;
-    record.resize(u32::from_le_bytes(length) as usize, 0);
-    // Otherwise each run would keep the space of its largest record.
-    record.shrink_to(4096);
-    run.read_exact(record)?;
-    Ok(prefix_of(record))
+impl Head {
+    fn read_start(&mut self, run: &mut impl Read) -> io::Result<()> {
+        let mut length = [0; 4];
+        run.read_exact(&mut length)?;
+        let length = u32::from_le_bytes(length) as usize;
+        self.record.resize(length.min(KEY_BYTES_MAX), 0);
+        // Otherwise each run would keep the space of its largest record.
+        self.record.shrink_to(4096);
+        run.read_exact(&mut self.record)?;
+        self.prefix = prefix_of(&self.record);
+        self.unread = length - self.record.len();
+        Ok(())
+    }
 }
 
 fn prefix_of(record: &[u8]) -> Prefix {

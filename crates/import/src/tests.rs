@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod chats;
+mod ids;
 mod input;
 
 use std::collections::BTreeMap;
@@ -49,6 +50,11 @@ impl Imported {
 
 fn message(fields: &str) -> String {
     format!(r#"{{"type":"message","topic":"a",{fields}}}"#)
+}
+
+/// A message with the fields that a dump always writes.
+fn dumped(id: &str, fields: &str) -> String {
+    message(&format!(r#""id":"{id}","qos":1,"retain":false,{fields}"#))
 }
 
 fn membership(fields: &str) -> String {

@@ -48,7 +48,7 @@ impl Timeline {
     }
 
     pub(crate) fn add_message(&mut self, draft: &Draft<'_>) -> io::Result<()> {
-        if let IdKind::Dumped(_) = IdKind::of(draft.id) {
+        if draft.is_dumped {
             return self.dumped.push(|out| {
                 put_id(out, draft.topic, draft.id);
                 draft.put(out);

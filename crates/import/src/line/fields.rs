@@ -9,13 +9,17 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use magpie_access::check_name;
-use serde::de::{Deserializer as _, MapAccess, Visitor};
+use magpie_codec::Text;
+use serde::de::{Deserializer as _, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
 /// Stands for "infinity". It is the largest integer that JavaScript clients read exactly.
 const FOREVER_MS: u64 = (1 << 53) - 1;
 /// As seconds, these are from 1985 to 2096. As milliseconds, they are in early 1970.
 const UNIX_SECONDS: RangeInclusive<u64> = 500_000_000..=4_000_000_000;
+/// No line has nearly as many fields, and no time is nearly as long.
+const FIELDS_MAX: usize = 100;
+const TIME_BYTES_MAX: usize = 200;
 /// An error quotes this much of a name or a value.
 const QUOTED_BYTES: usize = 60;
 
@@ -23,18 +27,45 @@ const QUOTED_BYTES: usize = 60;
 pub(crate) type Parsed<T> = Result<T, String>;
 
 /// The fields that are not null and not taken yet, in their order.
-pub(super) struct Fields<'a>(Vec<(Cow<'a, str>, Value<'a>)>);
+pub(super) struct Fields<'a> {
+    entries: Vec<(Cow<'a, str>, Value<'a>)>,
+    trusts_units: bool,
+}
+
+/// Passes each entry of an object, or each element of a list without a name, to a function. It
+/// collects nothing, because a long line can have millions of them.
+struct Each<F>(F);
 
 /// The text of a valid JSON value.
 #[derive(Clone, Copy)]
 pub(super) struct Value<'a>(&'a str);
 
 impl<'a> Fields<'a> {
-    pub(super) fn parse(json: &'a str) -> serde_json::Result<Self> {
-        let mut parser = serde_json::Deserializer::from_str(json);
-        let fields = parser.deserialize_map(Self(Vec::with_capacity(12)))?;
-        parser.end()?;
-        Ok(fields)
+    /// The outer error is one of syntax.
+    pub(super) fn parse(json: &'a str) -> serde_json::Result<Parsed<Self>> {
+        let mut entries = Vec::with_capacity(12);
+        let taken = Value(json).for_each(|name, value| {
+            if entries.len() == FIELDS_MAX {
+                return Err(format!("it has more than {FIELDS_MAX} fields"));
+            }
+            if let Some(name) = name.filter(|_| !value.is_null()) {
+                entries.push((name.text()?, value));
+            }
+            Ok(())
+        })?;
+        Ok(taken.map(|()| Self {
+            entries,
+            trusts_units: false,
+        }))
+    }
+
+    /// Accepts milliseconds that look like seconds. A dump writes what clients have stored.
+    pub(super) const fn trust_units(&mut self, is_trusted: bool) {
+        self.trusts_units = is_trusted;
+    }
+
+    pub(super) fn peek(&self, name: &str) -> Option<Value<'a>> {
+        self.entries.iter().find(|it| it.0 == name).map(|it| it.1)
     }
 
     #[inline]
@@ -43,10 +74,10 @@ impl<'a> Fields<'a> {
         name: &str,
         read: impl FnOnce(Value<'a>) -> Parsed<T>,
     ) -> Parsed<Option<T>> {
-        let Some(at) = self.0.iter().position(|it| it.0 == name) else {
+        let Some(at) = self.entries.iter().position(|it| it.0 == name) else {
             return Ok(None);
         };
-        let (_, value) = self.0.remove(at);
+        let (_, value) = self.entries.remove(at);
         let explain = |why| format!("\"{name}\" is {}: {why}", shortened(value.0));
         read(value).map(Some).map_err(explain)
     }
@@ -67,8 +98,11 @@ impl<'a> Fields<'a> {
             (ms <= latest_ms).then_some(ms).ok_or_else(|| why.into())
         };
         let text = self.optional(names[0], |it| past(it.timestamp_ms()?))?;
+        let checks_unit = !self.trusts_units;
         let number = self.optional(names[1], |it| match it.number(0..=u64::MAX)? {
-            ms if UNIX_SECONDS.contains(&ms) => Err("it is in seconds; multiply it by 1000".into()),
+            ms if checks_unit && UNIX_SECONDS.contains(&ms) => {
+                Err("it is in seconds; multiply it by 1000".into())
+            }
             ms => past(ms),
         })?;
         one_of(names, text, number)
@@ -90,7 +124,7 @@ impl<'a> Fields<'a> {
 
     /// Refuses the fields that were not taken.
     pub(super) fn finish(self, kind: &str) -> Parsed<()> {
-        self.0.first().map_or(Ok(()), |(name, _)| {
+        self.entries.first().map_or(Ok(()), |(name, _)| {
             let name = shortened(name);
             Err(format!(
                 "the field {name:?} is unknown in a {kind}, or repeated"
@@ -99,21 +133,27 @@ impl<'a> Fields<'a> {
     }
 }
 
-impl<'a> Visitor<'a> for Fields<'a> {
-    type Value = Self;
+impl<'a, F: FnMut(Option<Value<'a>>, Value<'a>) -> Parsed<()>> Visitor<'a> for Each<F> {
+    type Value = Parsed<()>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
+        f.write_str("an object or a list")
     }
 
-    fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> Result<Self, A::Error> {
+    fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> Result<Parsed<()>, A::Error> {
+        let mut result = Ok(());
         while let Some((name, value)) = map.next_entry::<&RawValue, &RawValue>()? {
-            if value.get() != "null" {
-                let name = Value(name.get()).text().map_err(serde::de::Error::custom)?;
-                self.0.push((name, Value(value.get())));
-            }
+            result = result.and_then(|()| (self.0)(Some(Value(name.get())), Value(value.get())));
         }
-        Ok(self)
+        Ok(result)
+    }
+
+    fn visit_seq<A: SeqAccess<'a>>(mut self, mut list: A) -> Result<Parsed<()>, A::Error> {
+        let mut result = Ok(());
+        while let Some(value) = list.next_element::<&RawValue>()? {
+            result = result.and_then(|()| (self.0)(None, Value(value.get())));
+        }
+        Ok(result)
     }
 }
 
@@ -130,15 +170,20 @@ impl<'a> Value<'a> {
 
     /// A string or an integer.
     pub(super) fn word(self) -> Parsed<Cow<'a, str>> {
-        if self.0.starts_with('"') {
-            return self.text();
+        let word = if self.0.starts_with('"') {
+            self.text()?
+        } else {
+            // Data frames turn an integer column that has nulls into floats.
+            let integer = self.0.strip_suffix(".0").unwrap_or(self.0);
+            if !integer.bytes().all(|it| matches!(it, b'0'..=b'9' | b'-')) {
+                return Err("expected a string or an integer".into());
+            }
+            integer.into()
+        };
+        if word.len() > Text::BYTES_MAX {
+            return Err("it is longer than 65,535 bytes".into());
         }
-        // Data frames turn an integer column that has nulls into floats.
-        let integer = self.0.strip_suffix(".0").unwrap_or(self.0);
-        if !integer.bytes().all(|it| matches!(it, b'0'..=b'9' | b'-')) {
-            return Err("expected a string or an integer".into());
-        }
-        Ok(integer.into())
+        Ok(word)
     }
 
     /// A user name or an id.
@@ -176,33 +221,54 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The elements that are not null. An aggregate over an outer join gives `[null]`.
-    pub(super) fn list(self) -> Parsed<Vec<Self>> {
-        let list: Vec<Option<&RawValue>> =
-            serde_json::from_str(self.0).map_err(|_| "expected a list")?;
-        Ok(list
-            .into_iter()
-            .flatten()
-            .map(|it| Self(it.get()))
-            .collect())
+    /// Visits the elements that are not null. An aggregate over an outer join gives `[null]`.
+    pub(super) fn for_each_element(self, mut visit: impl FnMut(Self) -> Parsed<()>) -> Parsed<()> {
+        const EXPECTED: &str = "expected a list";
+        if !self.0.starts_with('[') {
+            return Err(EXPECTED.into());
+        }
+        let visited = self.for_each(|_, it| if it.is_null() { Ok(()) } else { visit(it) });
+        visited.map_err(|_| EXPECTED)?
     }
 
-    /// The entries of an object, or of a list of pairs.
-    pub(super) fn pairs(self) -> Parsed<Vec<(Cow<'a, str>, Self)>> {
-        if let Ok(Fields(pairs)) = Fields::parse(self.0) {
-            return Ok(pairs);
+    /// Visits the entries of an object that are not null, or those of a list of pairs.
+    pub(super) fn for_each_pair(
+        self,
+        mut visit: impl FnMut(&str, Self) -> Parsed<()>,
+    ) -> Parsed<()> {
+        const EXPECTED: &str = "expected an object, or a list of [name, value]";
+        if !self.0.starts_with(['[', '{']) {
+            return Err(EXPECTED.into());
         }
-        let pairs: Vec<(Cow<'_, str>, &RawValue)> = serde_json::from_str(self.0)
-            .map_err(|_| "expected an object, or a list of [name, value]")?;
-        Ok(Vec::from_iter(
-            pairs
-                .into_iter()
-                .map(|(name, value)| (name, Self(value.get()))),
-        ))
+        let visited = self.for_each(|name, value| match name {
+            Some(_) if value.is_null() => Ok(()),
+            Some(name) => visit(&name.text()?, value),
+            None => {
+                let (name, value): (String, &RawValue) =
+                    serde_json::from_str(value.0).map_err(|_| EXPECTED)?;
+                visit(&name, Self(value.get()))
+            }
+        });
+        visited.map_err(|_| EXPECTED)?
+    }
+
+    fn for_each(
+        self,
+        visit: impl FnMut(Option<Self>, Self) -> Parsed<()>,
+    ) -> serde_json::Result<Parsed<()>> {
+        let mut parser = serde_json::Deserializer::from_str(self.0);
+        let visited = parser.deserialize_any(Each(visit))?;
+        parser.end()?;
+        Ok(visited)
+    }
+
+    fn is_null(self) -> bool {
+        self.0 == "null"
     }
 
     fn timestamp_ms(self) -> Parsed<u64> {
         let text = self.text()?;
+        let text = &text[..text.floor_char_boundary(TIME_BYTES_MAX)];
         let respelled = || {
             text.replace(" UTC", "Z")
                 .replace(" +", "+")
@@ -211,7 +277,7 @@ impl<'a> Value<'a> {
         match text.parse::<Timestamp>().or_else(|_| respelled().parse()) {
             Ok(time) => u64::try_from(time.as_millisecond()).map_err(|_| "it is before 1970"),
             Err(_) if text == "-infinity" => Ok(0),
-            Err(_) if text == "infinity" || text.starts_with("9999-12-3") => Ok(FOREVER_MS),
+            Err(_) if text == "infinity" || is_end_of_calendar(text) => Ok(FOREVER_MS),
             Err(_) if text.parse::<DateTime>().is_ok() => {
                 Err("it has no time zone; add Z for UTC, or an offset such as +02:00")
             }
@@ -222,6 +288,12 @@ impl<'a> Value<'a> {
         }
         .map_err(String::from)
     }
+}
+
+/// Whether a time is on the last days of 9999 or later. East of UTC, the last one ends in 10000.
+fn is_end_of_calendar(text: &str) -> bool {
+    let year = text.split_once('-').and_then(|it| it.0.parse::<u32>().ok());
+    text.starts_with("9999-12-3") || year > Some(9999) && text.matches('-').count() >= 2
 }
 
 fn one_of<T>([first, second]: [&str; 2], a: Option<T>, b: Option<T>) -> Parsed<Option<T>> {

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{import, membership, message, problems};
+use super::{dumped, import, membership, message, problems};
 
 #[test]
 fn messages_and_markers_survive_many_runs_and_pieces() {
@@ -42,12 +42,12 @@ fn links_name_the_new_ids() {
         r#""time_ms":9,"deletes":3,"payload":"delete""#,
     ];
     let imported = import(&lines.map(message)).unwrap();
-    assert_eq!(imported.payloads(), "first edit like reply orphan delete");
+    assert_eq!(imported.payloads(), "first edit reply like orphan delete");
     let properties = |at: usize| imported.messages[at].message.properties.clone().unwrap();
     for (at, name, id) in [
         (1, "magpie-edits", "1"),
-        (2, "reacts-to", "2"),
-        (3, "replies-to", "1"),
+        (2, "replies-to", "1"),
+        (3, "reacts-to", "2"),
     ] {
         let (found, value) = &properties(at).user_properties[0];
         assert_eq!((&**found, value.parse()), (name, Ok(imported.ids[id])));
@@ -57,7 +57,7 @@ fn links_name_the_new_ids() {
         imported.position("1").0
     );
     assert_eq!(properties(1).expiry_interval_s, Some(4_000_000_000));
-    assert!(properties(2).is_quiet() && !properties(3).is_quiet());
+    assert!(properties(3).is_quiet() && !properties(2).is_quiet());
     let vacant: magpie_codec::MessageId = properties(4).user_properties[0].1.parse().unwrap();
     assert!(
         imported
@@ -71,6 +71,7 @@ fn links_name_the_new_ids() {
             "edits and deletes that get their original's later time: 1, first at in:1",
             "edits that are left out, because the original is missing or deleted: 2, first at in:6",
             "messages that are left out, because a line deletes them: 1, first at in:7",
+            "reactions that get their message's later time: 1, first at in:3",
             "replies and reactions to a message that is not in the input: 1, first at in:5",
         ]
     );
@@ -108,10 +109,13 @@ fn bookmarks_fall_between_the_right_messages() {
 #[test]
 fn a_dump_keeps_the_order_of_its_ids_and_edits_without_an_original() {
     let lines = [
-        message(r#""id":"0000000000040000abcd","time_ms":6,"payload":"c""#),
-        message(r#""id":"0000000000010000abcd","time_ms":7,"payload":"a""#),
-        message(r#""id":"0000000000020000abcd","time_ms":5,"payload":"b""#),
-        message(r#""edits":"0000000000000000abcd","time_ms":8,"payload":"edit""#),
+        dumped("0000000000040000abcd", r#""time_ms":6,"payload":"c""#),
+        dumped("0000000000010000abcd", r#""time_ms":7,"payload":"a""#),
+        dumped("0000000000020000abcd", r#""time_ms":5,"payload":"b""#),
+        dumped(
+            "0000000000050000abcd",
+            r#""edits":"0000000000000000abcd","time_ms":8,"payload":"edit""#,
+        ),
         membership(r#""read":"0000000000030000abcd""#),
     ];
     let imported = import(&lines).unwrap();
@@ -126,12 +130,14 @@ fn a_dump_keeps_the_order_of_its_ids_and_edits_without_an_original() {
 #[test]
 fn a_join_or_a_clearing_hides_the_same_edits_of_missing_originals() {
     let id = |number: u32| format!("00000000000{number}0000abcd");
-    let line =
-        |field, number, time| message(&format!(r#""{field}":"{}","time_ms":{time}"#, id(number)));
+    let edit = |number| {
+        let own = format!("00000000001{number}0000abcd");
+        dumped(&own, &format!(r#""edits":"{}","time_ms":9"#, id(number)))
+    };
     let missing = [1, 2, 4, 5];
     for (field, upto) in (0..7).flat_map(|it| [("joined", it), ("cleared", it)]) {
-        let mut lines = Vec::from(missing.map(|it| line("edits", it, 9)));
-        lines.push(line("id", 3, 1));
+        let mut lines = Vec::from(missing.map(edit));
+        lines.push(dumped(&id(3), r#""time_ms":1"#));
         lines.push(membership(&format!(r#""{field}":"{}""#, id(upto))));
         let imported = import(&lines).unwrap();
         let member = &imported.memberships("ann")[0];
@@ -147,6 +153,44 @@ fn a_join_or_a_clearing_hides_the_same_edits_of_missing_originals() {
 fn seconds_in_place_of_milliseconds_are_refused() {
     let found = problems(&[membership(r#""joined_at_ms":1764369406"#)]);
     assert!(found[0].ends_with("multiply it by 1000"), "{found:?}");
+}
+
+#[test]
+fn a_dump_is_read_whatever_its_clients_have_stored() {
+    let (sender, payload) = ("s".repeat(2000), "x".repeat(3000));
+    let options =
+        r#""publish":true,"qos":1,"history":"all","receipts":false,"joined":"0","joined_at_ms":1"#;
+    let line = dumped(
+        "0000000000010000abcd",
+        &format!(r#""time_ms":1,"sender":"{sender}","payload":"{payload}""#),
+    );
+    let lines = [
+        r#"{"type":"rule","filter":"a","for_s":3153600000,"bytes_max":4096}"#.into(),
+        membership(&format!(r#"{options},"muted_until_ms":1764369406"#)),
+        line,
+    ];
+    let imported = import(&lines).unwrap();
+    assert_eq!(
+        imported.messages[0].message.sender.as_deref(),
+        Some(&*sender)
+    );
+    assert_eq!(
+        imported.memberships("ann")[0].marker.muted_until_ms,
+        1_764_369_406
+    );
+    let rule = &imported.report.rules[1];
+    assert!(rule.bytes_max > 4096 && rule.bytes_max == rule.bytes_needed);
+    assert!(imported.report.warnings[0].starts_with("rules whose budget is raised"));
+}
+
+#[test]
+fn a_delete_that_precedes_a_moved_reaction_and_its_message_is_refused() {
+    let lines = [r#""deletes":2"#, r#""id":2,"reacts_to":1"#, r#""id":1"#];
+    let found = problems(&lines.map(|it| message(&format!(r#"{it},"time_ms":1"#))));
+    assert!(
+        found[0].starts_with("in:1: too many lines precede"),
+        "{found:?}"
+    );
 }
 
 #[test]

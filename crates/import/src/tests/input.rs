@@ -25,6 +25,34 @@ fn times_are_read_as_databases_write_them() {
 }
 
 #[test]
+fn a_mute_until_the_end_of_the_calendar_is_read_in_every_zone() {
+    for time in [
+        "9999-12-31T18:59:59-05:00",
+        "10000-01-01T08:59:59+09:00",
+        "294276-12-31 23:59:59+00",
+    ] {
+        let imported = import(&[membership(&format!(r#""muted_until":"{time}""#))]).unwrap();
+        assert_eq!(
+            imported.memberships("ann")[0].marker.muted_until_ms,
+            (1 << 53) - 1
+        );
+    }
+}
+
+#[test]
+fn messages_that_are_longer_than_a_key_survive_the_merge() {
+    let payloads = ["c", "a", "d", "b"].map(|it| it.repeat(100_000));
+    let lines = payloads.iter().map(|it| {
+        message(&format!(
+            r#""time_ms":{},"payload":"{it}""#,
+            it.as_bytes()[0]
+        ))
+    });
+    let imported = import(&Vec::from_iter(lines)).unwrap();
+    assert!(imported.payloads() == ["a", "b", "c", "d"].map(|it| it.repeat(100_000)).join(" "));
+}
+
+#[test]
 fn payloads_and_properties_are_kept() {
     let lines = [
         r#""time_ms":1,"payload":"\u00e4\"","user_properties":[["a","1"],["a",2]],"mentions":[5]"#,
@@ -76,6 +104,14 @@ fn each_bad_line_is_listed_with_its_cause() {
         (
             membership(r#""read":1"#).replace(r#""a""#, r#""+""#),
             "wildcard",
+        ),
+        (
+            message(&format!(r#"{}"id":1"#, r#""a":1,"#.repeat(100))),
+            "more than 100 fields",
+        ),
+        (
+            message(&format!(r#""mentions":[{}1]"#, "1,".repeat(50))),
+            "at most 50 users",
         ),
         ("{".into(), "on one line"),
         ("[]".into(), "one JSON object"),
