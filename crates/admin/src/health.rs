@@ -36,7 +36,7 @@ pub(crate) async fn syncedz(State(state): State<SharedState>) -> (StatusCode, St
     verdict("synced", objection)
 }
 
-/// 200 unless stopping the node now would cost a Raft group its majority.
+/// 200 unless stopping the node now would cost a Raft group its majority, or another replica the source of its history.
 pub(crate) async fn stoppablez(State(state): State<SharedState>) -> (StatusCode, String) {
     let objection = state
         .cluster()

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use magpie_control::Archives;
+use magpie_control::{Archives, Hole};
 use magpie_history::{Span, StoreFiles};
 use magpie_partitions::groups::{Extension, Groups};
 use magpie_partitions::query::unavailable;
@@ -28,8 +28,19 @@ impl Archives for ReplicaArchives {
         Archive::start(group, access, files)
     }
 
-    fn has_holes(&self, partition: PartitionId) -> Option<bool> {
-        Archive::of(&self.0.groups, partition).map(|it| it.has_holes())
+    fn holes(&self, partition: PartitionId) -> Option<Vec<Hole>> {
+        Archive::of(&self.0.groups, partition).map(|it| it.holes())
+    }
+
+    fn can_fill(&self, partition: PartitionId, hole: Option<&Hole>) -> bool {
+        let all = Archive::of(&self.0.groups, partition).map(|it| it.all());
+        all.into_iter().flatten().any(|it| {
+            let view = it.series.view();
+            match hole {
+                Some(hole) => hole.series == it.spec.id && view.first_piece(hole.span).is_some(),
+                None => view.runs().next().is_some(),
+            }
+        })
     }
 
     fn is_complete(

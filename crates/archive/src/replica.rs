@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use magpie_codec::QoS;
+use magpie_control::Hole;
 use magpie_failpoint::Size;
 use magpie_history::{Entry, Error, Series, Span, Store, StoreFiles};
 use magpie_partitions::groups::Groups;
@@ -130,6 +131,34 @@ impl Archive {
         self.all()
             .iter()
             .any(|it| !it.series.view().holes(expected).is_empty())
+    }
+
+    /// What this replica lacks, apart from awaited history. That includes what a snapshot has just removed from the log, before the series
+    /// have noticed it.
+    pub(crate) fn holes(&self) -> Vec<Hole> {
+        let awaited = self.awaited();
+        let purged = Position::end_of(self.group.log_range().start.saturating_sub(1)).0;
+        let mut holes = Vec::new();
+        for AnySeries { spec, series } in self.all() {
+            let view = series.view();
+            let expected = Span {
+                above: awaited.max(Position::end_of(spec.floor).0),
+                ..Span::ALL
+            };
+            let skipped = Span {
+                above: view.span().upto,
+                upto: purged,
+            };
+            let spans = view
+                .holes(expected)
+                .into_iter()
+                .chain(skipped.intersect(expected));
+            holes.extend(spans.map(|span| Hole {
+                series: spec.id,
+                span,
+            }));
+        }
+        holes
     }
 
     /// Whether this is the only replica and has a hole. Then a file may have been missing at the

@@ -23,7 +23,7 @@ pub(crate) struct HealthArgs {
     /// Check that the node is ready and has caught up since its start; wait for this before you restart the next node
     #[arg(long, conflicts_with = "live")]
     synced: bool,
-    /// Check that stopping the node now would cost no Raft group its majority
+    /// Check that stopping the node now would cost no Raft group its majority, and that no replica is still copying history from it
     #[arg(long, conflicts_with_all = ["live", "synced"])]
     stoppable: bool,
 }

@@ -6,19 +6,31 @@
 use std::path::{Path, PathBuf};
 
 use futures::future::BoxFuture;
-use magpie_history::StoreFiles;
+use magpie_history::{Span, StoreFiles};
 use magpie_partitions::groups::Extension;
 use magpie_partitions::replica_task::Partition;
 use magpie_raft::RawAccess;
 use magpie_state::{NodeId, PartitionId};
+
+/// A range of a history rule or of a sink's backlog that a replica lacks.
+#[derive(Debug, Clone, Copy)]
+pub struct Hole {
+    /// The id of the series.
+    pub series: u64,
+    /// The missing positions.
+    pub span: Span,
+}
 
 /// Starts archives, and reports whether they are complete.
 pub trait Archives: Send + Sync {
     /// Starts the archive of a replica. It runs until the replica stops.
     fn start(&self, group: Partition, access: RawAccess, files: StoreFiles) -> Extension;
 
-    /// Whether the local replica lacks history that is not awaited; `None` if it is not current.
-    fn has_holes(&self, partition: PartitionId) -> Option<bool>;
+    /// The history that the local replica lacks and that is not awaited; `None` if it is not current.
+    fn holes(&self, partition: PartitionId) -> Option<Vec<Hole>>;
+
+    /// Whether the local replica has a part of another replica's hole, or any file of history if that is `None`.
+    fn can_fill(&self, partition: PartitionId, hole: Option<&Hole>) -> bool;
 
     /// Whether the replica on `node`, or the leader if that is `None`, confirms that it has no
     /// holes and no damaged payload file. History that is awaited from a backup is a hole only

@@ -55,7 +55,7 @@ mod throttled_log;
 mod time;
 
 pub use access::Access;
-pub use archives::{Archives, history_dir};
+pub use archives::{Archives, Hole, history_dir};
 pub use budget::Budget;
 pub use disk::Disk;
 pub use formats::Formats;

@@ -2,7 +2,7 @@
 //!
 //! [`peers`](peers) has their latest ping replies, and [`reports`](reports) the groups that they lead.
 //! [`addresses`](addresses) finds members that have moved, and [`relay`](relay) routes around a partial network partition.
-//! [`secrets`](secrets), [`zones`](zones) and [`load`](load) track what else they report.
+//! [`secrets`](secrets), [`zones`](zones), [`load`](load) and [`history_copies`](history_copies) track what else they report.
 //! [`probes`](probes) measures this node and its links, and [`delays`](delays) rates the results.
 //! [`contacts`](contacts) finds one-way links, [`trials`](trials) those that lose large packets, and [`restarts`](restarts) a crash loop.
 
@@ -10,6 +10,7 @@ pub(crate) mod addresses;
 pub(crate) mod contacts;
 pub(crate) mod delays;
 pub(crate) mod hello;
+pub(crate) mod history_copies;
 pub(crate) mod load;
 pub(crate) mod peers;
 pub(crate) mod probes;

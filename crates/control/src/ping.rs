@@ -17,12 +17,12 @@ use crate::formation::announce::Announcer;
 use crate::formats::Formats;
 use crate::group::ControlGroup;
 use crate::health::Health;
-use crate::members::Members;
 use crate::members::delays::millis;
 use crate::members::load::{Load, Loads};
 use crate::members::peers::{Answer, SupportedVersions};
 use crate::members::relay::Relays;
 use crate::members::trials::PADDING;
+use crate::members::{Members, history_copies};
 use crate::placement::consistency_check::ConsistencyChecker;
 use crate::proto;
 use crate::proto::membership_client::MembershipClient;
@@ -193,6 +193,7 @@ impl Pinger {
             vitals: reply.vitals.clone(),
             control_applied: reply.control_applied,
             is_caller_set_aside: reply.is_caller_set_aside,
+            holes: reply.history.as_ref().map(history_copies::decode),
             former: None,
         }
     }
@@ -246,6 +247,7 @@ impl Pinger {
             padding: PADDING.slice(..request.padding.len().min(PADDING.len())),
             caller_unheard_ms: millis(unheard),
             is_returning: self.health.is_returning(),
+            history: Some(self.members.history_copies()),
         }
     }
 }

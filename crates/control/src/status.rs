@@ -135,21 +135,31 @@ impl ControlPlane {
     }
 
     /// The partitions with fewer voting replicas than the replication factor and the members allow, by their leaders' last reports. A
-    /// replica on a member that is down counts; one on a removed member, or one that is still being copied, does not. Nor does this node's
-    /// while it lacks history, which it copies only after it has become a voter.
+    /// replica on a member that is down counts; one on a removed member, or one that is still being copied, does not. Nor does one that
+    /// lacks history, which it copies only after it has become a voter.
     fn under_replicated(&self) -> Vec<u16> {
         let groups = &self.node.groups;
         let mut incomplete: Vec<_> = groups.partitions().into_iter().map(|it| it.0).collect();
-        incomplete.retain(|it| self.node.archives.has_holes(*it) == Some(true));
+        incomplete.retain(|it| {
+            self.node
+                .archives
+                .holes(*it)
+                .is_some_and(|it| !it.is_empty())
+        });
         self.control.state(|state| {
             let (members, settings) = (state.members(), state.settings());
             let wanted = members.len().min(settings.replication_factor.into());
+            let has_series = !(state.history().rules.is_empty() && state.sinks().sinks.is_empty());
+            let counts = |node: &NodeId, partition| {
+                members.contains_key(node)
+                    && !(has_series && self.members.lacks_history(*node, partition))
+            };
             let is_short = |partition: &PartitionId| {
                 let report = self.members.peers.report_of(group_of(*partition));
                 incomplete.contains(partition)
                     || report.is_some_and(|report| {
                         let voters = report.members.voters.iter();
-                        voters.filter(|node| members.contains_key(node)).count() < wanted
+                        voters.filter(|node| counts(node, *partition)).count() < wanted
                     })
             };
             let partitions = state.placement().keys().copied();

@@ -86,7 +86,7 @@ pub struct Status {
     #[serde(default)]
     #[cfg_attr(test, schemars(with = "Vec<schema::ForeignSeed>"))]
     pub foreign_seeds: Vec<ForeignSeed>,
-    /// The partitions with fewer replicas than the replication factor and the members allow. A replica on a member that is down counts.
+    /// The partitions with fewer replicas than the replication factor and the members allow. A replica counts once it has copied its history, and while its member is down.
     #[serde(default)]
     pub under_replicated_partitions: Vec<u16>,
     /// Whether a replica on this node awaits history from a backup.

@@ -368,7 +368,7 @@ fn describe_cluster() {
     );
     describe_gauge!(
         "magpie_partitions_under_replicated",
-        "Partitions with fewer replicas than the replication factor and the members allow. A replica on a member that is down counts."
+        "Partitions with fewer replicas than the replication factor and the members allow. A replica counts once it has copied its history, and while its member is down."
     );
     describe_gauge!(
         "magpie_cluster_secret_mismatches",

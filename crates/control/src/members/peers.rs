@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use magpie_partitions::interface::group_ids::group_of;
 use magpie_raft::{GroupId, Members};
 use magpie_state::{NodeId, NodeIncarnation, Version};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::history_copies::Holes;
 use super::load::Load;
 use crate::proto::Vitals;
 
@@ -62,6 +64,8 @@ pub(crate) struct Answer {
     pub(crate) is_caller_set_aside: bool,
     /// Whether a replica may lack committed entries after a restart or a rollback.
     pub(crate) is_recovering: bool,
+    /// The history that its replicas lack; `None` before release 0.7.0.
+    pub(crate) holes: Option<Holes>,
     /// The previous incarnation, and the time of its last reply. Set by [`Peers::answered`].
     pub(crate) former: Option<(NodeIncarnation, Instant)>,
 }
@@ -127,7 +131,16 @@ impl Peers {
         let mut known = self.known.lock();
         known.asking.remove(&node);
         if let Some(mut answer) = answer {
-            let before = known.answers.remove(&node);
+            let mut before = known.answers.remove(&node);
+            // A replica reports nothing while it catches up after a restart.
+            if let Some(holes) = &mut answer.holes {
+                let earlier = before.as_mut().and_then(|it| it.holes.take());
+                for (partition, earlier) in earlier.into_iter().flatten() {
+                    if answer.hosted.contains(&group_of(partition)) {
+                        holes.entry(partition).or_insert(earlier);
+                    }
+                }
+            }
             if let Some(before) = before.as_ref().filter(|it| it.id == answer.id) {
                 // A lease may have been granted on the strength of the earlier time.
                 answer.mutual = answer.mutual.max(before.mutual);
@@ -233,6 +246,16 @@ impl Peers {
     /// Whether `node` said within the last `age` that a replica may lack committed entries.
     pub(crate) fn is_recovering(&self, node: NodeId, age: Duration) -> bool {
         self.recent(node, age, |answer| answer.is_recovering) == Some(true)
+    }
+
+    /// Reads the holes that `node` reported within the last `age`.
+    pub(crate) fn holes<T>(
+        &self,
+        node: NodeId,
+        age: Duration,
+        read: impl FnOnce(&Holes) -> T,
+    ) -> Option<T> {
+        self.recent(node, age, |answer| answer.holes.as_ref().map(read))?
     }
 
     /// Whether `node` said that it has a replica of `group`.
@@ -375,6 +398,7 @@ mod tests {
             control_applied: 0,
             is_caller_set_aside: false,
             is_recovering: false,
+            holes: None,
             former: None,
         };
         let start = Instant::now();

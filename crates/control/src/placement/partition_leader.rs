@@ -255,7 +255,8 @@ impl PartitionLeader {
     ) -> Option<Vec<NodeId>> {
         let archives = &self.node.archives;
         let lacks_payloads = group.lacks_payloads().await;
-        let mut donors = if lacks_payloads || archives.has_holes(partition).unwrap_or(true) {
+        let may_have_holes = archives.holes(partition).is_none_or(|it| !it.is_empty());
+        let mut donors = if lacks_payloads || may_have_holes {
             self.control
                 .state(|state| state.members().keys().copied().collect())
         } else {

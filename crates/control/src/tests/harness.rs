@@ -36,8 +36,12 @@ impl Archives for NoArchives {
         Arc::new(())
     }
 
-    fn has_holes(&self, _: PartitionId) -> Option<bool> {
-        Some(false)
+    fn holes(&self, _: PartitionId) -> Option<Vec<crate::Hole>> {
+        Some(Vec::new())
+    }
+
+    fn can_fill(&self, _: PartitionId, _: Option<&crate::Hole>) -> bool {
+        false
     }
 
     fn is_complete(&self, _: PartitionId, _: Option<NodeId>, _: bool) -> BoxFuture<'_, bool> {

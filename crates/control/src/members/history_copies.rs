@@ -1,0 +1,95 @@
+//! Which replicas lack history. A replica votes before it has copied its history, so a majority of voters does not show that history is safe.
+//!
+//! Each ping reply lists the holes of the member's replicas. The status counts the complete ones, and a node that can fill a hole should not stop.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use magpie_history::Span;
+use magpie_partitions::interface::group_ids::group_of;
+use magpie_state::{NodeId, PartitionId};
+
+use super::Members;
+use crate::archives::Hole;
+use crate::proto;
+
+/// A reply names at most this many holes of one replica. It fills them in this order.
+const HOLES_MAX: usize = 16;
+
+/// The holes of a member's replicas. A replica that has never been current is absent.
+pub(crate) type Holes = HashMap<PartitionId, Vec<Hole>>;
+
+pub(crate) fn decode(copies: &proto::HistoryCopies) -> Holes {
+    let hole = |it: &proto::HistoryHole| Hole {
+        series: it.series,
+        span: Span {
+            above: it.above,
+            upto: it.upto,
+        },
+    };
+    let replicas = copies.replicas.iter().filter_map(|it| {
+        let partition = PartitionId(it.partition.try_into().ok()?);
+        Some((
+            partition,
+            it.holes.iter().take(HOLES_MAX).map(hole).collect(),
+        ))
+    });
+    replicas.collect()
+}
+
+impl Members {
+    /// The report of this node's current replicas.
+    pub(crate) fn history_copies(&self) -> proto::HistoryCopies {
+        let hole = |it: &Hole| proto::HistoryHole {
+            series: it.series,
+            above: it.span.above,
+            upto: it.span.upto,
+        };
+        let partitions = self.node.groups.partitions().into_iter();
+        let replicas = partitions.filter_map(|(partition, _)| {
+            let holes = self.node.archives.holes(partition)?;
+            Some(proto::HistoryCopy {
+                partition: partition.0.into(),
+                holes: holes.iter().take(HOLES_MAX).map(hole).collect(),
+            })
+        });
+        proto::HistoryCopies {
+            replicas: replicas.collect(),
+        }
+    }
+
+    /// Whether another member has yet to report a complete copy of a partition's history. One that has never answered, or runs a release before 0.7.0, has not.
+    pub(crate) fn lacks_history(&self, node: NodeId, partition: PartitionId) -> bool {
+        let is_incomplete = |all: &Holes| all.get(&partition).is_none_or(|it| !it.is_empty());
+        self.peers.holes(node, Duration::MAX, is_incomplete) == Some(true)
+    }
+
+    /// Why this node should not stop: it has history that another replica still lacks. A hole that this node cannot fill is no reason,
+    /// and neither is that of a member that does not answer, because waiting would not help either.
+    pub(crate) fn history_objection(&self) -> Option<String> {
+        let (archives, age) = (&self.node.archives, self.node.config.quorum_lost_after);
+        let mut partitions = self.node.groups.partitions().into_iter();
+        let (partition, node) = partitions.find_map(|(partition, _)| {
+            let members = self.peers.report_of(group_of(partition))?.members;
+            members.all().find(|node| *node == self.node.id())?;
+            let needs_this = |node: &NodeId| match self
+                .peers
+                .holes(*node, age, |all| all.get(&partition).cloned())
+            {
+                Some(Some(holes)) => holes
+                    .iter()
+                    .any(|it| archives.can_fill(partition, Some(it))),
+                Some(None) => members.learners.contains(node) && archives.can_fill(partition, None),
+                None => false,
+            };
+            let node = members.all().find(needs_this)?;
+            Some((partition, node))
+        })?;
+        let name = self
+            .control
+            .state(|state| Some(state.members().get(&node)?.name.clone()))?;
+        Some(format!(
+            "this node has history of partition {partition} that {name} is still copying. If this lasts, check the free disk space and the log of {name}"
+        ))
+    }
+}
