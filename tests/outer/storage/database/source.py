@@ -28,7 +28,7 @@ INDEXES = """
 CHAT_LIST = """
     SELECT 'chat/' || members.chat_id AS topic, max(id) AS newest,
            least(99, count(*) FILTER (WHERE id > coalesce(last_read_id, -1) AND sender_id IS DISTINCT FROM user_id)) AS unread,
-           CASE WHEN muted_until > now() THEN floor(extract(epoch FROM muted_until) * 1000)::bigint END AS muted_until
+           CASE WHEN muted_until >= '9999-12-30' THEN 9007199254740991 WHEN muted_until > now() THEN floor(extract(epoch FROM muted_until) * 1000)::bigint END AS muted_until
     FROM members LEFT JOIN messages ON messages.chat_id = members.chat_id AND deleted_at IS NULL AND created_at >= joined_at
     WHERE user_id = %s AND left_at IS NULL
     GROUP BY members.chat_id, user_id ORDER BY greatest(max(created_at), joined_at) DESC

@@ -11,7 +11,7 @@ import pytest
 from kit.cluster import CALM, READY_WITHIN_S, Cluster
 from kit.manual import blocks
 from kit.programs import output
-from report import wait_until
+from report import Failure, wait_until
 from storage.database import library
 from storage.database.source import GUIDE, Source
 from storage.inspection import wait_replicated
@@ -31,6 +31,13 @@ AWKWARD_ROWS = r"""
     UPDATE messages SET deleted_at = now(), edited_at = now() WHERE id = 9007199254740993;
     UPDATE messages SET reply_to = id - 1, edited_at = now() WHERE chat_id = 1001 AND id % 10 = 4;
     INSERT INTO reactions SELECT id, 1, '👍', now() FROM messages WHERE chat_id = 1001 AND id % 10 = 3;
+    UPDATE members SET muted_until = '9999-12-31 23:59:59Z' WHERE chat_id = 1000;
+"""
+# The backend has its privileges through a group. The auditor may read the tables, but a policy hides their rows.
+ROLES = """
+    CREATE ROLE writers; GRANT ALL ON messages, reactions, members TO writers; CREATE ROLE backend LOGIN IN ROLE writers;
+    CREATE ROLE auditor; GRANT SELECT ON messages, reactions, members TO auditor;
+    ALTER TABLE reactions ENABLE ROW LEVEL SECURITY;
 """
 
 
@@ -55,7 +62,9 @@ def test_the_guide_works_as_printed_and_the_chat_library_shows_what_sql_gives(ma
     with cluster.keeping_home(), Source() as source:
         source.generate(messages=1000, users=25, seed=seed)
         source.copy_and_index()
-        source.psql(f"{AWKWARD_ROWS} CREATE ROLE backend LOGIN; GRANT ALL ON messages, reactions, members TO backend;")
+        source.psql(f"{AWKWARD_ROWS} {ROLES}")
+        with pytest.raises(Failure, match="row-level security"):
+            source.psql(f"SET ROLE auditor;\n{export_sql}")
         source.psql(stop_writes)
         assert not backend_can_write(source), "the old backend can still write"
 
