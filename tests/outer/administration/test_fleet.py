@@ -124,7 +124,8 @@ def test_a_browser_signs_in_with_a_password_that_the_port_of_the_devices_refuses
 def test_a_stolen_key_is_replaced_while_a_node_is_down(terminals, dev):
     listen, replace = blocks(GUIDE, "sh", "Replace a stolen key")
     thief = terminals.open("thief", listen)
-    thief.wait_until("the thief is connected", lambda: '"meter-17"' in terminals.type("magpie ctl --json clients"))
+    key_hash = terminals.type("openssl pkey -in meter-17.key -pubout -outform DER | sha256sum").split()[0]
+    thief.wait_until("the thief's key is shown", lambda: key_hash in terminals.type("magpie ctl clients show meter-17", code=None), 30)
     terminals.type(re.findall(r"kill -9 \d+", dev.log.read_text())[0])
     dev.await_output("To start it again")
     terminals.type(replace)

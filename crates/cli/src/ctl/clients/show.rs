@@ -65,7 +65,16 @@ pub(super) fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<
             );
         }
     }
-    println!();
+    if !is_gone {
+        print!("\n{}", subscription_table(subscriptions));
+    }
+    if let Some(ended) = &ended {
+        connections::print(ended);
+    }
+    Ok(())
+}
+
+fn subscription_table(subscriptions: &[Subscription]) -> Table {
     let mut table = Table::new(&[
         "FILTER",
         "QOS",
@@ -81,11 +90,7 @@ pub(super) fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<
         let state = state(it.resting);
         table.row([&it.filter, &it.qos, &id, &no_local, &as_published, &state]);
     }
-    print!("{table}");
-    if let Some(ended) = &ended {
-        connections::print(ended);
-    }
-    Ok(())
+    table
 }
 
 fn certificate_table(certificate: &Certificate) -> Table {
