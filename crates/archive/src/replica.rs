@@ -133,7 +133,7 @@ impl Archive {
             .any(|it| !it.series.view().holes(expected).is_empty())
     }
 
-    /// What this replica lacks, apart from awaited history. That includes what a snapshot has just removed from the log, before the series
+    /// The ranges that this replica lacks, apart from awaited history. They include what a snapshot has just removed from the log, before the series
     /// have noticed it.
     pub(crate) fn holes(&self) -> Vec<Hole> {
         let awaited = self.awaited();
