@@ -60,7 +60,7 @@ pub(super) fn routes() -> Vec<Route> {
             .doc("applyConfiguration", "Make the cluster match a configuration. If the request is interrupted, repeat it.")
             .response(200, "The differences that there were.")
             .response(400, INVALID)
-            .response(409, "A change needs `confirm`, or the cluster's data format is below 7.")
+            .response(409, "A change needs `confirm`, or the cluster's data format is too old.")
             .response(422, "The destination of a sink cannot be reached. Nothing was changed."),
     ]
 }
@@ -245,6 +245,7 @@ async fn compare<'a>(
     if let Some(section) = &wanted.api_keys {
         api_keys::compare(&mut plan, section, identity.key_name())?;
     }
+    plan.check_format()?;
     plan.warn_of_lockout()?;
     Ok(plan)
 }

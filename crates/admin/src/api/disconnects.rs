@@ -28,7 +28,10 @@ pub(super) fn routes() -> Vec<Route> {
             )
             .parameter("target", bans::TARGET)
             .response(200, "The effect of the ban.")
-            .response(409, "There are too many bans."),
+            .response(
+                409,
+                "There are too many bans, or a ban of a key needs data format 8.",
+            ),
         Route::get("/users/{name}/removal/preview", removal)
             .scopes(&[Read])
             .doc(
@@ -71,9 +74,8 @@ pub(crate) enum DisconnectsQuery {
 }
 
 impl DisconnectsQuery {
-    /// The policy that would follow this one.
-    fn applied_to(&self, now: &Policy) -> Result<Policy, ApiError> {
-        let change = match self {
+    fn change(&self) -> Change {
+        match self {
             Self::Ban(target) => Change::AddBan {
                 target: target.clone(),
                 ban: Ban {
@@ -84,8 +86,12 @@ impl DisconnectsQuery {
                 now_ms: 0,
             },
             Self::RemoveUser(name) => Change::RemoveUser { name: name.clone() },
-        };
-        match now.tables().with_change(change) {
+        }
+    }
+
+    /// The policy that would follow this one.
+    fn applied_to(&self, now: &Policy) -> Result<Policy, ApiError> {
+        match now.tables().with_change(self.change()) {
             Ok(Some(tables)) => Ok(now.followed_by(tables)),
             Ok(None) => Err(ApiError::not_found("there is no such user")),
             Err(error) => Err(magpie_cluster::Error::Refused(error.to_string()).into()),
@@ -147,6 +153,7 @@ async fn preview(
 ) -> Result<Json<DisconnectPreview>, ApiError> {
     let cluster = state.formed_cluster()?;
     // A change that would be refused is an error, and not a list of missing nodes.
+    cluster.access.check_format(query.change())?;
     query.applied_to(&*state.policy()?)?;
     let gathered = peer_query::all(cluster, query).await;
     let mut all = DisconnectPreview {

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use self::plan::Plan;
+pub(super) use self::plan::awaited_upgrade;
 use crate::audit::{Details, DryRun, Target};
 use crate::error::ApiError;
 use crate::extract::Body;

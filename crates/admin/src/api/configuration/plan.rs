@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use magpie_access::{Change, Policy};
 use magpie_broker::AnonymousAccess;
 use magpie_cluster::{Cluster, Error, NewSink, SinkUpdate};
-use magpie_state::control::Requirement;
+use magpie_state::control::{ControlCommand, Requirement};
 use magpie_state::{HistoryChange, HistoryRule, SinkStart, Version};
 use serde_json::Value;
 
@@ -116,6 +116,20 @@ impl<'a> Plan<'a> {
         Err(ApiError::bad_request(&what).field(section))
     }
 
+    /// Checks that the cluster's data format has what each step uses. The formats up to that of
+    /// `apply` itself are left to [`check`](Self::check), because a preview works without them.
+    pub(super) fn check_format(&self) -> Result<(), ApiError> {
+        let is_unmet = |it: &Requirement| {
+            it.version > Version::CONFIGURATION && !self.cluster.allows(it.version)
+        };
+        for (path, step) in self.steps.iter().chain(&self.removals) {
+            if let Some(unmet) = step.requirements(self.cluster).into_iter().find(is_unmet) {
+                return Err(within(path, Error::TooNew(unmet).into()));
+            }
+        }
+        Ok(())
+    }
+
     /// Adds a warning, unless it is known.
     pub(super) fn warn(&mut self, warning: String) {
         if !self.comparison.warnings.contains(&warning) {
@@ -184,6 +198,22 @@ impl<'a> Plan<'a> {
 }
 
 impl Step {
+    fn requirements(&self, cluster: &Cluster) -> Vec<Requirement> {
+        let command = match self {
+            Self::Access(change) => ControlCommand::Access(change.clone()),
+            Self::SetHistory(rule) => {
+                ControlCommand::History(history_rules::change_to(cluster, rule))
+            }
+            // Settings and sinks are checked when they are compared.
+            Self::Settings(_)
+            | Self::AddSink(_)
+            | Self::UpdateSink(..)
+            | Self::RemoveSink(_)
+            | Self::RemoveHistory(_) => return Vec::new(),
+        };
+        command.requirements()
+    }
+
     /// Returns the warnings about the result.
     async fn commit(self, state: &SharedState) -> Result<Vec<String>, ApiError> {
         let cluster = state.formed_cluster()?;

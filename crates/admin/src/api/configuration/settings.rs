@@ -41,8 +41,9 @@ pub(super) async fn compare(plan: &mut Plan<'_>, wanted: &Section) -> Result<(),
         ..SettingsChange::default()
     };
     for changed in tried.changes {
-        if let Some(lockout) = &changed.lockout {
-            plan.warn(format!("settings: {lockout}"));
+        let upgrade = settings::awaited_upgrade(plan.cluster, &changed);
+        for warning in changed.lockout.iter().chain(&upgrade) {
+            plan.warn(format!("settings: {warning}"));
         }
         let action = match wanted.get(&changed.name) {
             Some(value) => {

@@ -3,6 +3,7 @@
 use axum::http::StatusCode;
 use magpie_cluster::{Cluster, Error, SharedSettings};
 use magpie_codec::TopicFilter;
+use magpie_state::Version;
 use magpie_state::control::Requirement;
 use serde_json::json;
 
@@ -61,6 +62,7 @@ impl Plan {
             } else if change.from_source == change.source {
                 continue;
             }
+            warnings.extend(awaited_upgrade(cluster, &change));
             warnings.extend(
                 of_files(cluster, &next, name, &change.to)
                     .into_iter()
@@ -73,6 +75,22 @@ impl Plan {
             result: SettingsChanged { changes, warnings },
         })
     }
+}
+
+/// A warning if the new value has no effect in the cluster's data format.
+pub(in crate::api) fn awaited_upgrade(
+    cluster: &Cluster,
+    Changed { name, to, .. }: &Changed,
+) -> Option<String> {
+    let needed = match name.as_str() {
+        "cluster.connection_events" if *to == true => Version::CONNECTION_EVENTS,
+        _ => return None,
+    };
+    (!cluster.allows(needed)).then(|| {
+        format!(
+            "{name} has no effect yet, because it needs data format {needed}: run `magpie ctl upgrade` once all nodes have this release"
+        )
+    })
 }
 
 fn edited(
