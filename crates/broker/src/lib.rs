@@ -46,7 +46,7 @@ pub use limits::publish_rate::{BytesCount, RatePolicy};
 pub use limits::session::SessionConfig;
 pub use magpie_auth::{AnonymousAccess, CertificateDetails, Login};
 pub use magpie_config::Problem;
-pub use magpie_session::{SubscriptionChange, WantedOptions};
+pub use magpie_session::{SubscriptionChange, WantedOptions, queue_group};
 pub use magpie_transport::{
     ClientCertificate, ListenerConfig, Listening, Transport, WebSocketConfig,
 };
@@ -68,3 +68,4 @@ pub use packet_trace::{TraceEvent, TraceWanted, Traced};
 pub use publish::refusal::{Cause as RefusalCause, Refusal};
 pub use publish::scheduled::is_scheduled;
 pub use publish::{Accepted, NewMessage, NotPublished};
+pub use subscribe::queue::QUEUE_GROUPS;

@@ -17,6 +17,7 @@
 //! Consecutive SUBSCRIBE packets that are at the same step become one operation, a [`Round`].
 
 mod context;
+pub(crate) mod queue;
 pub(crate) mod replay;
 mod resumed;
 mod round;

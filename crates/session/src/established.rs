@@ -23,6 +23,7 @@ use magpie_codec::{
 
 use self::handshake::Handshakes;
 use self::publish::{Accepted, OpenPublish, OpenRelease, Refused};
+pub use self::queue::{queue_group, refuses_queue};
 pub use self::subscribe::is_in_order;
 use self::subscribe::{Asked, OpenSubscribe};
 use self::subscription_change::Greeting;
@@ -98,6 +99,8 @@ pub(crate) struct Established {
     pub(crate) reserves_history: bool,
     /// See [`Connection::reserve_chats`](crate::Connection::reserve_chats).
     pub(crate) reserves_chats: bool,
+    /// See [`Connection::join_queues`](crate::Connection::join_queues).
+    pub(crate) joins_queues: bool,
     /// The client has asked for the notices of its user's chats.
     pub(crate) listens_to_chats: bool,
     /// Deliveries that wait for the window, oldest first, with their DUP flag: redeliveries from an earlier connection, and further copies of a message.
@@ -146,6 +149,7 @@ impl Established {
             exempt_subscriptions: 0,
             reserves_history: false,
             reserves_chats: false,
+            joins_queues: false,
             listens_to_chats: false,
             resends: VecDeque::new(),
             handshakes: None,

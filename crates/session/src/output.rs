@@ -233,6 +233,14 @@ pub enum Note {
     PublishDropped(ReasonCode),
     /// An initial subscription was refused. The client is accepted without it.
     SubscriptionRefused(ReasonCode),
+    /// A `$queue/` filter joins no share group, because the cluster has not enabled that yet.
+    QueueNeedsUpgrade,
+    /// A `$queue/` filter joins no share group, because it has No Local or comes from a bridge.
+    QueueWithNoLocal,
+    /// A `$queue/` filter joins no share group, because it is an initial subscription.
+    QueueFromCredentials,
+    /// A SUBSCRIBE has a `magpie-order` that is not understood, and is granted without it.
+    UnknownOrder,
     /// A QoS 0 delivery exceeded the client's Maximum Packet Size, and was dropped [MQTT-3.1.2-25].
     QoS0TooLarge,
     /// A QoS 0 delivery had expired, and was dropped [MQTT-3.3.2-5].

@@ -5,7 +5,7 @@ use magpie_codec::{QoS, RetainHandling, SubscriptionOptions, TopicFilter};
 /// A change to one subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SubscriptionChange {
-    /// The Topic Filter, which is not shared.
+    /// The Topic Filter. It can be shared only if the subscription is removed.
     pub filter: TopicFilter,
     /// The desired options, or `None` to remove the subscription.
     pub wanted: Option<WantedOptions>,

@@ -1,4 +1,4 @@
-"""Connection events as operators and clients see them, and the permissions of `$queue/`. The simulation checks the other causes."""
+"""Connection events as operators and clients see them. The simulation checks the other causes."""
 
 import json
 from collections.abc import Iterator
@@ -40,7 +40,6 @@ def node(magpie: Path) -> Iterator[Node]:
         [node] = cluster.nodes
         node.ctl("acl", "add", "allow", "all", "#")
         node.ctl("acl", "add", "allow", "all", "$events/#", "--user", "monitor")
-        node.ctl("acl", "add", "allow", "all", "$queue/#", "--user", "literal")
         node.ctl("acl", "add", "allow", "all", "$delayed/#")
         with closing(connect(node, "early")):
             node.ctl("settings", "set", "cluster.connection_events", "true")
@@ -93,19 +92,3 @@ def test_a_drain_has_its_own_cause(node: Node) -> None:
     node.start()
     wait_until("the node is ready", 60, node.is_ready)
     assert [it["cause"] for it in await_connections(node, "drained", 1)] == ["shutting_down"]
-
-
-def test_a_queue_shares_its_topics_and_still_matches_literally(node: Node) -> None:
-    with closing(connect(node, "worker1")) as first, closing(connect(node, "worker2", "literal")) as second:
-        for worker in (first, second):
-            worker.subscribe("$queue/jobs/#", qos=1)
-        for number in range(2):
-            node.api.publish("jobs/a", str(number))
-        assert {worker.receive(packets.PUBLISH).payload for worker in (first, second)} == {b"0", b"1"}
-        node.api.publish("$queue/jobs/a", "literal")
-        assert second.receive(packets.PUBLISH).payload == b"literal"
-        second.send(packets.unsubscribe(["$queue/jobs/#"]))
-        assert second.receive(packets.UNSUBACK).payload == b"\0"
-        subscribed = {client: node.api.get(f"/clients/{client}/subscriptions")["subscriptions"] for client in ("worker1", "worker2")}
-    assert [it["filter"] for it in subscribed["worker1"]] == ["$share/$queue/jobs/#"]
-    assert subscribed["worker2"] == []

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::State;
 use magpie_access::Scope::Read;
 use magpie_access::{Action, Effect, Policy, Subject, check_name, needs_a_rule};
-use magpie_broker::Login;
+use magpie_broker::{Login, QUEUE_GROUPS, queue_group};
 use magpie_codec::{Text, TopicFilter, TopicName};
 use magpie_state::{TopicMembership, VisibleHistory, any_covering};
 use serde::{Deserialize, Serialize};
@@ -106,6 +106,17 @@ async fn explain(
             (answer.allowed, answer.why) = (true, String::from("a membership allows it"));
         }
     }
+    if let Some(group) = params.queue_group() {
+        let topics = group.filter();
+        if cluster.allows(QUEUE_GROUPS) {
+            answer = answer.with_group(by_rules(&policy, &subject, action, topics), topics);
+        } else {
+            answer.why = format!(
+                "{}; nothing from {topics} arrives, because $queue/ joins a share group only with data format {QUEUE_GROUPS}",
+                answer.why
+            );
+        }
+    }
     if action == Action::Publish && state.node()?.history().reserves_for_notices(&filter) {
         answer = Explanation::without_rules(
             false,
@@ -149,6 +160,12 @@ impl Params {
         })
     }
 
+    /// The share group that a subscription to `$queue/` also joins.
+    fn queue_group(&self) -> Option<TopicFilter> {
+        let filter = TopicFilter::try_from(self.topic.as_str()).ok()?;
+        queue_group(&filter).filter(|_| self.action == CheckedAction::Subscribe)
+    }
+
     /// The action, and the topic or filter as rules see it.
     fn request(&self) -> Result<(Action, String), ApiError> {
         let topic = self.topic.as_str();
@@ -168,6 +185,25 @@ impl Params {
 }
 
 impl Explanation {
+    /// Adds the decision about the share group of `topics` to that about a literal `$queue/`
+    /// filter. As in SUBACK, one permission is enough.
+    fn with_group(mut self, group: Self, topics: &str) -> Self {
+        let clause = |it: &Self, source: &str| match it.allowed {
+            true => format!("messages from {source} arrive, because {}", it.why),
+            false => format!("nothing from {source} arrives, because {}", it.why),
+        };
+        self.why = format!(
+            "{}; {}",
+            clause(&group, topics),
+            clause(&self, &format!("the literal topics $queue/{topics}"))
+        );
+        self.allowed |= group.allowed;
+        self.rules.extend(group.rules);
+        self.rules.sort_by_key(|it| it.id);
+        self.rules.dedup_by_key(|it| it.id);
+        self
+    }
+
     fn without_rules(allowed: bool, why: &str) -> Self {
         Self {
             allowed,

@@ -40,7 +40,7 @@ pub(super) fn routes() -> Vec<Route> {
             .audited("user.subscribe")
             .doc("subscribeUser", "Subscribe all sessions of a user, including offline ones. Messages are queued for them from then on.")
             .parameter("name", "The user name.")
-            .parameter("filter", "The topic filter. It cannot be a shared subscription.")
+            .parameter("filter", "The topic filter. It cannot be a shared subscription. `$queue/FILTER` joins no share group here.")
             .response(200, "The result for each session. Retrying is safe.")
             .response(409, "This needs data format 3: see `magpie ctl upgrade`."),
         Route::delete("/users/{name}/subscriptions/{filter}", end)
@@ -48,7 +48,7 @@ pub(super) fn routes() -> Vec<Route> {
             .audited("user.unsubscribe")
             .doc("unsubscribeUser", "Unsubscribe all sessions of a user")
             .parameter("name", "The user name.")
-            .parameter("filter", "The topic filter. It cannot be a shared subscription.")
+            .parameter("filter", "The topic filter. It cannot be a shared subscription. `$queue/FILTER` also leaves its share group.")
             .response(200, "The result for each session. Retrying is safe.")
             .response(409, "This needs data format 3: see `magpie ctl upgrade`."),
     ]

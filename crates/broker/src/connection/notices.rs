@@ -53,6 +53,11 @@ impl Notices<'_> {
         }
     }
 
+    /// Logs why a subscription does less than its client probably expects.
+    pub(super) fn hint_at_subscription(&self, why: &'static str) {
+        self.notice(What::Subscribe, why, None);
+    }
+
     /// Audits the final refusal of a subscription that came with the credentials.
     pub(super) fn refused_subscription(&self, reason: ReasonCode) {
         // An ACL denial is already in the audit log.

@@ -294,6 +294,18 @@ impl Driver {
                 }
             }
             Note::SubscriptionRefused(reason) => self.notices().refused_subscription(reason),
+            Note::QueueNeedsUpgrade => self.notices().hint_at_subscription(
+                "$queue/ joins no share group before data format 8, and matches only literal topics: run `magpie ctl upgrade` once all nodes have this release",
+            ),
+            Note::QueueWithNoLocal => self.notices().hint_at_subscription(
+                "$queue/ joins no share group with No Local or for a bridge, and matches only literal topics",
+            ),
+            Note::QueueFromCredentials => self.notices().hint_at_subscription(
+                "$queue/ in the client's credentials joins no share group, and matches only literal topics: the client must subscribe itself",
+            ),
+            Note::UnknownOrder => self.notices().hint_at_subscription(
+                "magpie-order is not understood, and is ignored: use the property magpie-order=topic, or end the group name with ;magpie-order=topic",
+            ),
             Note::QoS0TooLarge => self.node.metrics.dropped.count(DropCause::TooLarge, 1),
             Note::QoS0Expired => self.node.metrics.dropped.count(DropCause::Expired, 1),
             Note::UnknownPacketId => trace!("acknowledgement of an unknown packet id"),

@@ -313,7 +313,11 @@ impl Driver {
                 return self.received.count(publish.qos, publish.payload.len());
             }
             Packet::Connect(connect) => self.note_connect(connect),
-            Packet::Subscribe(_) | Packet::Unsubscribe(_) => self.reserve_history(packet),
+            Packet::Subscribe(_) | Packet::Unsubscribe(_) => {
+                self.reserve_history(packet);
+                let joins_queues = self.node.cluster.allows(crate::QUEUE_GROUPS);
+                self.session.join_queues(joins_queues);
+            }
             _ => {}
         }
         if let (Some(opening), Packet::Connect(_) | Packet::Auth(_)) = (&mut self.opening, packet) {

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use magpie_access::{Action, Modes, Subject};
 use magpie_cluster::Error;
-use magpie_codec::{QoS, ReasonCode, RetainHandling, Text};
-use magpie_session::SubscriptionChange;
+use magpie_codec::{QoS, ReasonCode, RetainHandling, Text, TopicFilter};
+use magpie_session::{SubscriptionChange, queue_group};
 use magpie_state::partition::StoredSession;
 use magpie_state::{Basis, ClientId, NodeId, Record, StoredSubscription, any_covering};
 use tokio::sync::oneshot;
@@ -51,25 +51,29 @@ pub(crate) async fn connected(
             handles.extend(clients::is_of(handle, username).then(|| Arc::clone(handle)));
         }),
     }
+    let filters = filters_of(change);
     let mut asked = Vec::new();
     for handle in &handles {
         let (Some(client), true) = (handle.client(), clients::is_of(handle, username)) else {
             continue;
         };
-        let (reply_to, reply) = oneshot::channel();
-        let change = Box::new((change.clone(), reply_to));
-        // For a closed connection, the sender is dropped and no outcome arrives.
-        handle.notify(MailboxEvent::ChangeSubscription(change));
-        asked.push((client.clone(), reply));
+        for filter in &filters {
+            let (reply_to, reply) = oneshot::channel();
+            let (filter, wanted) = (filter.clone(), change.wanted);
+            let change = Box::new((SubscriptionChange { filter, wanted }, reply_to));
+            // For a closed connection, the sender is dropped and no outcome arrives.
+            handle.notify(MailboxEvent::ChangeSubscription(change));
+            asked.push((client.clone(), reply));
+        }
     }
     let deadline = Instant::now() + ANSWERED_WITHIN;
     let mut outcomes: BTreeMap<ClientId, Option<Outcome>> = BTreeMap::new();
     for (client, reply) in asked {
         let reply = tokio::time::timeout_at(deadline, reply).await;
         let outcome = reply.ok().and_then(Result::ok);
-        // During a takeover the client has two connections. The change counts only if both have responded.
-        let both = outcomes.entry(client).or_insert(outcome);
-        *both = both.and(outcome);
+        // A client can have two filters, and two connections during a takeover. The change counts only if all have responded.
+        let all = outcomes.entry(client).or_insert(outcome);
+        *all = all.zip(outcome).map(|(all, one)| Ok(all? | one?));
     }
     let outcomes = outcomes.into_iter();
     outcomes
@@ -77,7 +81,14 @@ pub(crate) async fn connected(
         .collect()
 }
 
-/// Changes a subscription of an offline session.
+/// The subscriptions that a change concerns. The end of a `$queue/` filter includes its share group.
+fn filters_of(change: &SubscriptionChange) -> Vec<TopicFilter> {
+    let group = queue_group(&change.filter).filter(|_| change.wanted.is_none());
+    [change.filter.clone()].into_iter().chain(group).collect()
+}
+
+/// Changes a subscription of an offline session. A share group finds by itself that an offline
+/// member is no longer subscribed, and removes it.
 ///
 /// # Errors
 /// As [`Sessions::commit`](magpie_cluster::Sessions::commit).
@@ -97,17 +108,18 @@ pub(crate) async fn away(
         return Ok(Away::Connected(holder.node));
     }
     let (subscriptions, ended) = match change.wanted {
-        None => match session
-            .subscriptions
-            .iter()
-            .find(|it| it.filter == change.filter)
-        {
-            Some(known) if known.basis.is_membership() => {
+        None => {
+            let filters = filters_of(change);
+            let all = session.subscriptions.iter();
+            let known = Vec::from_iter(all.filter(|it| filters.contains(&it.filter)));
+            if known.is_empty() {
+                return Ok(Away::Settled(Ok(false)));
+            }
+            if known.iter().any(|it| it.basis.is_membership()) {
                 return Ok(Away::Settled(Err(ReasonCode::NotAuthorized)));
             }
-            Some(_) => (Vec::new(), vec![change.filter.clone()]),
-            None => return Ok(Away::Settled(Ok(false))),
-        },
+            (Vec::new(), filters)
+        }
         Some(_) => match wanted(sessions, username, client, &session, change) {
             Err(reason) => return Ok(Away::Settled(Err(reason))),
             Ok(None) => return Ok(Away::Settled(Ok(false))),

@@ -1,6 +1,6 @@
 //! Inserts and removes subscriptions in the node's table, the inbox's lanes and the share groups.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use futures::FutureExt as _;
@@ -13,6 +13,7 @@ use magpie_state::{
     StoredSubscription, Version,
 };
 
+use super::queue;
 use super::replay::{self, Planned};
 use crate::delivery::positions::Indexes;
 use crate::delivery::share_groups::ShareGroups;
@@ -93,7 +94,8 @@ impl SubscribeContext<'_> {
             }
         }
         let mut stored = Vec::new();
-        for (at, inserted) in self.insert(subscriptions, watched).into_iter().enumerate() {
+        let results = self.insert_whole_filters(subscriptions, watched, inbox);
+        for (at, inserted) in results.into_iter().enumerate() {
             let subscription = &subscriptions[at];
             let inserted = match inserted {
                 Ok(inserted) => inserted,
@@ -144,6 +146,36 @@ impl SubscribeContext<'_> {
             });
         }
         inserting
+    }
+
+    /// Like [`insert`](Self::insert), but adds neither subscription of a refused `$queue/` filter.
+    fn insert_whole_filters(
+        self,
+        subscriptions: &[Subscription],
+        mut watched: Vec<Watched>,
+        inbox: &mut Inbox,
+    ) -> Vec<Result<Inserted, ReasonCode>> {
+        for (at, reason) in queue::stranded(subscriptions, &watched) {
+            self.cluster
+                .subscriptions
+                .unwatch(&subscriptions[at].filter);
+            watched[at] = Err(reason);
+        }
+        let mut results = self.insert(subscriptions, watched);
+        // The node's table may have had room for only one of the two.
+        let mut removed = HashMap::new();
+        for (at, reason) in queue::stranded(subscriptions, &results) {
+            if results[at].as_ref().is_ok_and(|it| it.replaced.is_none()) {
+                self.remove(&subscriptions[at].filter, false, inbox);
+                removed.insert(&subscriptions[at].filter, reason);
+            }
+        }
+        for (subscription, result) in subscriptions.iter().zip(&mut results) {
+            if let Some(reason) = removed.get(&subscription.filter) {
+                *result = Err(*reason);
+            }
+        }
+        results
     }
 
     /// The replay that a subscription starts, beside those that are `planned` for the same packet. Libraries subscribe again after every

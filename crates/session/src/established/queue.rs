@@ -4,34 +4,83 @@
 //! the literal one, and `$share/$queue/F`. The node knows only those, and the client gets one
 //! Reason Code for both.
 
-use magpie_codec::{ReasonCode, TopicFilter};
+use magpie_codec::{ReasonCode, SubscriptionOptions, TopicFilter};
+
+use super::Established;
+use crate::{Note, Subscription};
+
+/// The share group that `filter` also stands for, if it has the prefix `$queue/`.
+#[must_use]
+pub fn queue_group(filter: &TopicFilter) -> Option<TopicFilter> {
+    let rest = filter.as_str().strip_prefix("$queue/")?;
+    TopicFilter::try_from(format!("$share/$queue/{rest}")).ok()
+}
+
+/// Whether this Reason Code of one of the two subscriptions refuses the whole filter. A client can
+/// do without one that it may never have, but after any other failure it would wait in vain.
+#[must_use]
+pub fn refuses_queue(reason: ReasonCode) -> bool {
+    let is_unavailable = matches!(
+        reason,
+        ReasonCode::NotAuthorized
+            | ReasonCode::SharedSubscriptionsNotSupported
+            | ReasonCode::TopicFilterInvalid
+    );
+    reason.is_error() && !is_unavailable
+}
+
+impl Established {
+    /// Why a `$queue/` filter with these options joins no share group, if it does not.
+    pub(super) fn keeps_queue_literal(&self, options: SubscriptionOptions) -> Option<Note> {
+        if !self.joins_queues {
+            return Some(Note::QueueNeedsUpgrade);
+        }
+        // A share group cannot leave out the client's own messages.
+        (options.no_local || self.terms.is_bridge).then_some(Note::QueueWithNoLocal)
+    }
+
+    /// Validates the two subscriptions of a `$queue/` filter, and records them as requested.
+    ///
+    /// # Errors
+    /// The Reason Code that refuses the whole filter. Neither subscription is recorded then.
+    pub(super) fn ask_for_queue(
+        &mut self,
+        (filter, group): (&TopicFilter, &TopicFilter),
+        options: SubscriptionOptions,
+        id: Option<u32>,
+    ) -> Result<[Result<Subscription, ReasonCode>; 2], ReasonCode> {
+        let earlier = self.asked.get(filter).copied();
+        let literal = match self.ask_for(filter.clone(), options, id) {
+            Err(reason) if refuses_queue(reason) => return Err(reason),
+            literal => literal,
+        };
+        let group = self.split_from(group);
+        match group.and_then(|(group, _)| self.ask_for(group, options, id)) {
+            Err(reason) if refuses_queue(reason) => {
+                if literal.is_ok() {
+                    self.withdraw_asked(filter, earlier);
+                }
+                Err(reason)
+            }
+            group => Ok([literal, group]),
+        }
+    }
+}
 
 /// The positions at which a request has the share group of the preceding filter, ascending.
 #[derive(Debug, Default)]
 pub(super) struct QueueGroups(Vec<usize>);
 
 impl QueueGroups {
-    /// Returns the share group that `filter` also stands for, if any, and notes that the request
-    /// has it at `position`.
-    pub(super) fn add(&mut self, filter: &TopicFilter, position: usize) -> Option<TopicFilter> {
-        let rest = filter.as_str().strip_prefix("$queue/")?;
-        let group = TopicFilter::try_from(format!("$share/$queue/{rest}")).ok()?;
+    /// Notes that the request has a share group at `position`.
+    pub(super) fn add(&mut self, position: usize) {
         self.0.push(position);
-        Some(group)
     }
 
     /// Turns the Reason Codes of a SUBSCRIBE's subscriptions into those of its filters.
     pub(super) fn merge_subscribed(&self, reasons: Vec<ReasonCode>) -> Vec<ReasonCode> {
         self.merge(reasons, |literal, group| {
-            // Any other failure must reach the client, or it would wait for messages in vain.
-            let is_unavailable = |reason| {
-                matches!(
-                    reason,
-                    ReasonCode::NotAuthorized
-                        | ReasonCode::SharedSubscriptionsNotSupported
-                        | ReasonCode::TopicFilterInvalid
-                )
-            };
+            let is_unavailable = |reason: ReasonCode| reason.is_error() && !refuses_queue(reason);
             match (is_unavailable(literal), is_unavailable(group)) {
                 (_, true) => literal,
                 (true, false) => group,

@@ -9,13 +9,15 @@ use magpie_codec::{
 };
 
 use super::Established;
-use super::queue::QueueGroups;
+use super::queue::{QueueGroups, queue_group};
 use super::subscription_change::outcome_of;
 use crate::reason::carried_by;
 use crate::session::SubscriptionState;
 use crate::ticket::Subject;
 use crate::violation::Violation;
-use crate::{CloseCause, LIVE_TOPIC, Output, Subscription, Ticket, chat_topic, history_topic};
+use crate::{
+    CloseCause, LIVE_TOPIC, Note, Output, Subscription, Ticket, chat_topic, history_topic,
+};
 
 /// The User Property by which a SUBSCRIBE asks its share groups to keep the messages of each topic in order.
 const IN_ORDER: (&str, &str) = ("magpie-order", "topic");
@@ -36,6 +38,19 @@ const PENDING_FILTER_BYTES: usize = 256;
 pub fn is_in_order(filter: &TopicFilter) -> bool {
     let name = filter.share_name();
     name.is_some_and(|name| name.ends_with(IN_ORDER_BY_NAME))
+}
+
+/// Whether a SUBSCRIBE names `magpie-order` in a way that has no effect.
+fn misspells_order(packet: &Subscribe) -> bool {
+    let in_property = |(name, value): &(Text, Text)| {
+        name.eq_ignore_ascii_case(IN_ORDER.0) && (&**name, &**value) != IN_ORDER
+    };
+    let in_name = |filter: &TopicFilter| {
+        let name = filter.share_name().filter(|_| !is_in_order(filter));
+        name.is_some_and(|it| it.to_ascii_lowercase().contains(IN_ORDER.0))
+    };
+    packet.user_properties.iter().any(in_property)
+        || packet.filters.iter().any(|(filter, _)| in_name(filter))
 }
 
 /// A SUBSCRIBE or UNSUBSCRIBE that has not been acknowledged yet.
@@ -89,7 +104,7 @@ impl Request {
 }
 
 /// The state that a filter will have if all pending requests succeed.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct Asked {
     /// How often the filter occurs in pending requests.
     times: usize,
@@ -111,6 +126,9 @@ impl Established {
         let mut requests = Vec::with_capacity(packet.filters.len());
         let is_order = |(name, value): &(Text, Text)| (&**name, &**value) == IN_ORDER;
         let in_order = packet.user_properties.iter().any(is_order);
+        if misspells_order(&packet) {
+            outputs.push_back(Output::Note(Note::UnknownOrder));
+        }
         let mut groups = QueueGroups::default();
         for (at, (filter, mut options)) in packet.filters.into_iter().enumerate() {
             options.in_order = in_order;
@@ -125,6 +143,20 @@ impl Established {
             if at >= self.filters_max() {
                 requests.push(Err(ReasonCode::QuotaExceeded));
                 continue;
+            }
+            if let Some(group) = queue_group(&filter) {
+                if let Some(note) = self.keeps_queue_literal(options) {
+                    outputs.push_back(Output::Note(note));
+                } else {
+                    match self.ask_for_queue((&filter, &group), options, packet.subscription_id) {
+                        Ok(both) => {
+                            groups.add(requests.len() + 1);
+                            requests.extend(both);
+                        }
+                        Err(reason) => requests.push(Err(reason)),
+                    }
+                    continue;
+                }
             }
             let request = if self.reserves_history && history_topic(filter.as_str()).is_some() {
                 Err(ReasonCode::granted(QoS::AtMostOnce))
@@ -148,12 +180,6 @@ impl Established {
                 })
             };
             requests.push(request);
-            if let Some(group) = groups.add(&filter, requests.len()) {
-                options.no_local = false;
-                let request = self.split_from(&group);
-                let id = packet.subscription_id;
-                requests.push(request.and_then(|(group, _)| self.ask_for(group, options, id)));
-            }
         }
         let asker = Asker::Client(packet.packet_id, groups);
         if requests.iter().any(Result::is_ok) {
@@ -302,9 +328,13 @@ impl Established {
         let mut filters = Vec::with_capacity(packet.filters.len());
         let mut groups = QueueGroups::default();
         for filter in packet.filters {
-            let group = groups.add(&filter, filters.len() + 1);
+            // This ignores `joins_queues`, because another node may have seen the upgrade first.
+            let group = queue_group(&filter);
             filters.push(self.unsubscribed_by(filter));
-            filters.extend(group);
+            if let Some(group) = group {
+                groups.add(filters.len());
+                filters.push(group);
+            }
         }
         self.ask_to_end(
             Asker::Client(packet.packet_id, groups),
@@ -512,6 +542,16 @@ impl Established {
         asked.subscribed = subscribed;
         asked.wanted |= subscribed;
         self.recount(filter);
+    }
+
+    /// Takes back the last [`ask_for`](Self::ask_for) of a filter, which had the state `earlier`.
+    pub(super) fn withdraw_asked(&mut self, filter: &TopicFilter, earlier: Option<Asked>) {
+        if let Some(asked) = self.asked.get_mut(filter) {
+            asked.times -= 1;
+            asked.subscribed = earlier.is_some_and(|it| it.subscribed);
+            asked.wanted = earlier.is_some_and(|it| it.wanted);
+            self.recount(filter);
+        }
     }
 
     /// Call this after the answer has been applied to the session.

@@ -6,6 +6,7 @@ use std::time::Instant;
 use magpie_codec::{Packet, ReasonCode};
 
 use super::Established;
+use super::queue::queue_group;
 use super::subscribe::{Asker, Request};
 use crate::ticket::Subject;
 use crate::{CloseCause, Note, Output, Subscription, SubscriptionChange, Ticket};
@@ -32,6 +33,9 @@ impl Established {
             if let Some(wanted) = wanted
                 && !self.session.subscriptions.contains_key(&filter)
             {
+                if queue_group(&filter).is_some() {
+                    outputs.push_back(Output::Note(Note::QueueFromCredentials));
+                }
                 match self.ask_for(filter, wanted.options(None), None) {
                     Ok(subscription) => requests.push(Ok(subscription)),
                     Err(reason) => {

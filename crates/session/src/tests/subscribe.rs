@@ -11,7 +11,7 @@ use magpie_codec::{
 use super::{
     Driver, ack, assert_closed_with, connect, connect_v5, id, published, sent, ticket_of, token,
 };
-use crate::{Answer, CloseCause, Eviction, Limits, Outcome, Output};
+use crate::{Answer, CloseCause, Eviction, Limits, Note, Outcome, Output};
 
 const QOS2: QoS = QoS::ExactlyOnce;
 
@@ -213,7 +213,7 @@ fn no_local_on_a_shared_subscription_is_a_protocol_error() {
 #[test]
 fn share_groups_are_asked_to_keep_order() {
     let order = |value| (Text::from_static("magpie-order"), Text::from_static(value));
-    let granted = |properties, filter| {
+    let noted = |properties, filter, note: Option<Note>| {
         let mut driver = Driver::connected(ProtocolVersion::V5);
         let Packet::Subscribe(packet) = plain(1, &[filter, "$share/g/other", "plain"]) else {
             unreachable!("it makes a SUBSCRIBE")
@@ -222,18 +222,26 @@ fn share_groups_are_asked_to_keep_order() {
             user_properties: properties,
             ..packet
         }));
-        let [Output::Subscribe { subscriptions, .. }] = &outputs[..] else {
+        let [notes @ .., Output::Subscribe { subscriptions, .. }] = &outputs[..] else {
             panic!("{outputs:?}")
         };
+        assert_eq!(notes, Vec::from_iter(note.map(Output::Note)));
         let options = subscriptions.iter().map(|it| it.options);
         options
             .map(|it| (it.in_order, it.qos as u8))
             .collect::<Vec<_>>()
     };
+    let granted = |properties, filter| noted(properties, filter, None);
     let filter = "$share/g/chat/#";
     let in_order = [(true, 1), (true, 1), (false, 2)];
     assert_eq!(granted(vec![order("topic")], filter), in_order);
-    assert_eq!(granted(vec![order("else")], filter), [(false, 2); 3]);
+    for (properties, filter) in [
+        (vec![order("Topic")], filter),
+        (vec![], "$share/g;magpie-order=topics/chat/#"),
+    ] {
+        let granted = noted(properties, filter, Some(Note::UnknownOrder));
+        assert_eq!(granted, [(false, 2); 3]);
+    }
     let named = "$share/g;magpie-order=topic/chat/#";
     assert_eq!(granted(vec![], named), [(true, 1), (false, 2), (false, 2)]);
     let no_name = "g;magpie-order=topic/chat/#";
@@ -253,6 +261,7 @@ fn a_queue_is_a_literal_subscription_and_a_share_group_with_one_reason_code() {
         (NotAuthorized, UnspecifiedError, UnspecifiedError),
     ] {
         let mut driver = Driver::connected(ProtocolVersion::V5);
+        driver.connection.join_queues(true);
         let outputs = driver.packet(plain(1, &["$queue/", "$queue/jobs/#", "a"]));
         let [Output::Subscribe { subscriptions, .. }] = &outputs[..] else {
             panic!("{outputs:?}")
@@ -267,6 +276,57 @@ fn a_queue_is_a_literal_subscription_and_a_share_group_with_one_reason_code() {
             outputs,
             [Output::Send(suback(1, &[Success, expected, GrantedQoS1]))]
         );
+    }
+}
+
+#[test]
+fn a_queue_without_room_for_its_group_takes_no_slot() {
+    let limits = Limits {
+        subscriptions_max: 2,
+        ..Limits::default()
+    };
+    let mut driver = Driver::connected_with(limits, connect(ProtocolVersion::V5));
+    driver.connection.join_queues(true);
+    let outputs = driver.packet(plain(1, &["a", "$queue/jobs/#", "b"]));
+    let [Output::Subscribe { subscriptions, .. }] = &outputs[..] else {
+        panic!("{outputs:?}")
+    };
+    let asked = subscriptions.iter().map(|it| it.filter.as_str());
+    assert_eq!(Vec::from_iter(asked), ["a", "b"]);
+    let granted = ReasonCode::GrantedQoS2;
+    let outputs = driver.answer(ticket_of(&outputs), Answer::Subscribed(vec![granted; 2]));
+    let expected = suback(1, &[granted, ReasonCode::QuotaExceeded, granted]);
+    assert_eq!(outputs, [Output::Send(expected)]);
+}
+
+#[test]
+fn a_queue_that_cannot_join_its_group_stays_literal() {
+    for (is_upgraded, no_local, is_bridge, note) in [
+        (false, false, false, Note::QueueNeedsUpgrade),
+        (true, true, false, Note::QueueWithNoLocal),
+        (true, false, true, Note::QueueWithNoLocal),
+    ] {
+        let version = match is_bridge {
+            true => ProtocolVersion::V3_1_1,
+            false => ProtocolVersion::V5,
+        };
+        let connect = Connect {
+            is_bridge,
+            ..connect(version)
+        };
+        let mut driver = Driver::connected_with(Limits::default(), connect);
+        driver.connection.join_queues(is_upgraded);
+        let options = SubscriptionOptions {
+            no_local,
+            ..SubscriptionOptions::default()
+        };
+        let outputs = driver.packet(subscribe(1, &[("$queue/jobs/#", options)]));
+        let [Output::Note(noted), Output::Subscribe { subscriptions, .. }] = &outputs[..] else {
+            panic!("{outputs:?}")
+        };
+        let asked = subscriptions.iter().map(|it| it.filter.as_str());
+        assert_eq!(Vec::from_iter(asked), ["$queue/jobs/#"]);
+        assert_eq!(*noted, note);
     }
 }
 

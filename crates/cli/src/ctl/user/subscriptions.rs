@@ -35,6 +35,11 @@ pub(super) fn subscribe(
         retain_as_published: options.retain_as_published,
     };
     let response = node.subscribe_user(name, filter, &options).send()?;
+    if filter.starts_with("$queue/") && !json {
+        eprintln!(
+            "magpie: warning: {filter} joins no share group, and matches only literal topics: each member has to subscribe itself"
+        );
+    }
     print(&response, json, |changed, unchanged| {
         format!("{changed} sessions of {name} are subscribed to {filter}; {unchanged} were before")
     })
