@@ -141,7 +141,8 @@ impl Canary {
         let property = property.map(|it| (Text::from_static(it.0), Text::from_static(it.1)));
         let options = SubscriptionOptions {
             qos: QoS::AtLeastOnce,
-            no_local: true,
+            // With No Local, `$queue/` would join no share group.
+            no_local: !filter.starts_with("$queue/"),
             ..SubscriptionOptions::default()
         };
         let subscribe = Subscribe {
