@@ -15,7 +15,7 @@ pub(crate) fn parse(pem: &str) -> Result<RootCertStore, Invalid> {
     // The parser's errors can quote the text, which may be a private key by mistake.
     let invalid = || Invalid::new("ca", "must be CA certificates in PEM (BEGIN CERTIFICATE)");
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(unmarked(pem)) {
+    for certificate in CertificateDer::pem_slice_iter(&clean("ca", pem)?) {
         let certificate = certificate.map_err(|_| invalid())?;
         roots.add(certificate).map_err(|_| invalid())?;
     }
@@ -59,12 +59,13 @@ pub(crate) fn identity(destination: &Destination) -> Result<Option<CertifiedKey>
             "must be X.509 version 3 certificates in PEM (BEGIN CERTIFICATE)",
         )
     };
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(unmarked(chain)).collect();
+    let chain = clean("client_certificate", chain)?;
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&chain).collect();
     let chain = chain
         .ok()
         .filter(|it| !it.is_empty())
         .ok_or_else(invalid_chain)?;
-    let key = PrivateKeyDer::from_pem_slice(unmarked(key))
+    let key = PrivateKeyDer::from_pem_slice(&clean("client_key", key)?)
         .map_err(|_| invalid_key("must be a private key in PEM, without a passphrase"))?;
     match CertifiedKey::from_der(chain, key, &magpie_tls::provider()) {
         Ok(identity) => Ok(Some(identity)),
@@ -95,6 +96,7 @@ fn system_roots() -> Result<RootCertStore, Invalid> {
     }
 }
 
-fn unmarked(pem: &str) -> &[u8] {
-    pem.trim_start_matches('\u{feff}').as_bytes()
+fn clean(field: &'static str, pem: &str) -> Result<Vec<u8>, Invalid> {
+    let clean = magpie_tls::clean_pem(pem.as_bytes()).map(String::into_bytes);
+    clean.map_err(|error| Invalid::new(field, error.to_string()))
 }

@@ -1,9 +1,10 @@
 //! Recognizes a certificate file that was cut off after its first certificate, which is still valid PEM.
 
-use magpie_config::unmarked;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
+
+use crate::pem::clean_pem;
 
 /// Whether the PEM file `before` had an intermediate CA, and `now` has only one certificate, which is not self-signed.
 #[must_use]
@@ -17,11 +18,11 @@ pub fn has_lost_intermediates(before: &[u8], now: &[u8]) -> bool {
 
 /// For each certificate, whether its issuer differs from its subject.
 fn are_issued(pem: &[u8]) -> Vec<bool> {
-    let pem = unmarked(pem.to_vec());
+    let pem = clean_pem(pem).unwrap_or_default();
     let is_issued = |der: CertificateDer<'_>| {
         X509Certificate::from_der(&der).is_ok_and(|(_, it)| it.issuer() != it.subject())
     };
-    let certificates = CertificateDer::pem_slice_iter(&pem).map_while(Result::ok);
+    let certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok);
     certificates.map(is_issued).collect()
 }
 

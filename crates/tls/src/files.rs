@@ -3,10 +3,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use magpie_config::unmarked;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+use crate::pem::{PemError, clean_pem};
 
 /// Why a PEM file is unusable. Each message begins with the file's path.
 #[derive(Debug, thiserror::Error)]
@@ -27,9 +28,14 @@ pub enum Error {
         /// The cause.
         error: pem::Error,
     },
-    /// The file ends in the first line of a PEM section.
-    #[error("{} is incomplete: it ends within a BEGIN line", .0.display())]
-    Incomplete(PathBuf),
+    /// A part of the file would be lost.
+    #[error("{} {error}", path.display())]
+    Damaged {
+        /// The file with that part.
+        path: PathBuf,
+        /// The cause.
+        error: PemError,
+    },
     /// The file has no certificate.
     #[error("{} has no certificate (a PEM file with BEGIN CERTIFICATE)", .0.display())]
     NoCertificate(PathBuf),
@@ -60,18 +66,10 @@ pub enum Error {
 /// All certificates of a file in their order, at least one.
 ///
 /// # Errors
-/// [`Error::Unreadable`], [`Error::NotPem`], [`Error::Incomplete`], [`Error::NoCertificate`].
+/// [`Error::Unreadable`], [`Error::NotPem`], [`Error::Damaged`], [`Error::NoCertificate`].
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let content = content(path)?;
-    // The parser would skip such a line as a comment, and return a part of the chain.
-    let last_line = content
-        .rsplit(|byte| *byte == b'\n')
-        .next()
-        .unwrap_or_default();
-    if !last_line.is_empty() && b"-----BEGIN ".starts_with(last_line) {
-        return Err(Error::Incomplete(path.to_owned()));
-    }
-    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&content).collect();
+    let pem = read_pem(path)?;
+    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let certificates = read.map_err(|error| not_pem(path, error))?;
     match certificates.is_empty() {
         true => Err(Error::NoCertificate(path.to_owned())),
@@ -82,9 +80,9 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> 
 /// The first private key of a file. Encrypted keys are ignored.
 ///
 /// # Errors
-/// [`Error::Unreadable`], [`Error::NotPem`], [`Error::NoPrivateKey`].
+/// [`Error::Unreadable`], [`Error::NotPem`], [`Error::Damaged`], [`Error::NoPrivateKey`].
 pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
-    PrivateKeyDer::from_pem_slice(&content(path)?).map_err(|error| match error {
+    PrivateKeyDer::from_pem_slice(read_pem(path)?.as_bytes()).map_err(|error| match error {
         pem::Error::NoItemsFound => Error::NoPrivateKey(path.to_owned()),
         error => not_pem(path, error),
     })
@@ -114,12 +112,22 @@ pub(crate) fn trust_anchors(
     Ok(roots)
 }
 
-pub(crate) fn content(path: &Path) -> Result<Vec<u8>, Error> {
-    let read = magpie_config::read_file(path).map_err(|error| Error::Unreadable {
+/// The sections of a file, as [`clean_pem`] returns them.
+///
+/// # Errors
+/// [`Error::Unreadable`], [`Error::Damaged`].
+pub fn read_pem(path: &Path) -> Result<String, Error> {
+    clean_pem(&content(path)?).map_err(|error| Error::Damaged {
         path: path.to_owned(),
         error,
-    });
-    read.map(unmarked)
+    })
+}
+
+pub(crate) fn content(path: &Path) -> Result<Vec<u8>, Error> {
+    magpie_config::read_file(path).map_err(|error| Error::Unreadable {
+        path: path.to_owned(),
+        error,
+    })
 }
 
 fn not_pem(path: &Path, error: pem::Error) -> Error {

@@ -7,6 +7,7 @@ mod chain;
 mod failure;
 mod files;
 mod names;
+mod pem;
 mod revocation;
 mod validity;
 
@@ -20,9 +21,10 @@ use rustls::{ClientConfig, ConfigBuilder, ServerConfig, WantsVerifier};
 
 pub use chain::has_lost_intermediates;
 pub use failure::explain;
-pub use files::{Error, authorities, certificates, private_key};
+pub use files::{Error, authorities, certificates, private_key, read_pem};
 pub use magpie_clock::Clock;
-pub use names::{CertificateDetails, CertificateNames, is_ca, names};
+pub use names::{CertificateDetails, CertificateNames, has_short_rsa_key, is_ca, names};
+pub use pem::{PemError, clean_pem};
 pub use revocation::{CertificateId, ClientCas};
 pub use validity::Validity;
 

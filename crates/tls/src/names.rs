@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use sha2::{Digest as _, Sha256};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
+use x509_parser::public_key::PublicKey;
 
 /// The maximum number of alternative names that are read. The handshake limits their size.
 const NAMES_MAX: usize = 64;
@@ -87,4 +88,13 @@ pub fn names(der: &[u8]) -> CertificateNames {
 #[must_use]
 pub fn is_ca(der: &[u8]) -> bool {
     X509Certificate::from_der(der).is_ok_and(|(_, certificate)| certificate.is_ca())
+}
+
+/// Whether a certificate has an RSA key that is too short for the crypto provider.
+#[must_use]
+pub fn has_short_rsa_key(der: &[u8]) -> bool {
+    X509Certificate::from_der(der).is_ok_and(|(_, certificate)| {
+        let key = certificate.public_key().parsed();
+        matches!(key, Ok(PublicKey::RSA(key)) if key.key_size() < 2048)
+    })
 }

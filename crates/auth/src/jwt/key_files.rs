@@ -70,11 +70,13 @@ pub(crate) fn read_public_key(config: &AuthConfig) -> Result<Option<Arc<Key>>, E
     let Some(path) = &config.jwt_public_key_file else {
         return Ok(None);
     };
-    let pem = magpie_config::unmarked(read("jwt_public_key_file", path)?);
-    let key = Key::from_pem(&pem).map_err(|why| Error::Value {
+    let unusable = |why: String| Error::Value {
         key: "jwt_public_key_file",
         what: format!("{} holds no usable PEM key: {why}", path.display()),
-    })?;
+    };
+    let pem = magpie_tls::clean_pem(&read("jwt_public_key_file", path)?);
+    let pem = pem.map_err(|error| unusable(format!("it {error}")))?;
+    let key = Key::from_pem(pem.as_bytes()).map_err(|why| unusable(why.to_owned()))?;
     Ok(Some(Arc::new(key)))
 }
 

@@ -164,6 +164,7 @@ pub(super) fn now() -> anyhow::Result<SystemTime> {
 
 /// The begin and the end of the time in which all certificates in a PEM text are valid.
 pub(super) fn validity(pem: &str) -> anyhow::Result<(SystemTime, SystemTime)> {
+    let pem = magpie_tls::clean_pem(pem.as_bytes())?;
     let chain: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>()?;
     let validity = Validity::of(&chain, "", UNIX_EPOCH);
     validity

@@ -13,6 +13,12 @@ pub(super) const DAMAGED: &str = "has a revocation list that is damaged or incom
 
 /// Each list in DER, at least one. Errors are phrased to follow the file's path.
 pub(super) fn split(content: Vec<u8>) -> Result<Vec<Vec<u8>>, String> {
+    // A part in ASCII would turn into other characters if it were decoded as UTF-16.
+    let is_utf_16 = matches!(content[..], [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..]);
+    if is_utf_16 && String::from_utf8_lossy(&content).contains(BEGIN) {
+        return Err(DAMAGED.to_owned());
+    }
+    let content = magpie_config::unmarked(content);
     let mut lists = Vec::new();
     let mut rest = content.as_slice();
     while let Ok((after, list)) = CertificateRevocationList::from_der(rest) {

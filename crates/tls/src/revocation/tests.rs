@@ -131,6 +131,15 @@ fn a_list_that_is_cut_off_or_in_another_encoding_is_not_skipped() {
     for second in [&der, &utf_16, &pem.as_bytes()[1..]] {
         assert!(file::split([pem.as_bytes(), second].concat()).is_err());
     }
+    for padding in ["", "\n"] {
+        let content = [
+            &[0xFF, 0xFE],
+            &utf_16[..],
+            pem.as_bytes(),
+            padding.as_bytes(),
+        ];
+        assert!(file::split(content.concat()).is_err());
+    }
     for content in [String::new(), ca.0.pem(), "<html>404</html>".to_owned()] {
         let error = load(&[&ca], content).unwrap_err().to_string();
         assert!(error.contains("has no revocation list"), "{error}");

@@ -119,13 +119,13 @@ impl Options {
             qos0: self.qos0,
             bytes_max: self.bytes,
             timeout_ms: self.timeout.map(milliseconds),
-            ca: read(&self.receiver_ca, read_pem)?,
+            ca: read(&self.receiver_ca, read_cas)?,
             tls: self.tls.then_some(true),
             sasl_mechanism: self.sasl.clone(),
             sasl_username: self.sasl_user.clone(),
             sasl_password: read(&self.sasl_password_file, read_sasl_password)?,
             client_certificate: read(&self.client_cert, read_chain)?,
-            client_key: read(&self.client_key, read_text)?,
+            client_key: read(&self.client_key, read_key)?,
             content_type: serde_json::from_value(self.content_type.clone().into())?,
             compression: serde_json::from_value(self.compression.clone().into())?,
             topic_prefix: self.topic_prefix.clone(),
@@ -223,23 +223,29 @@ fn read_headers(path: &Path) -> anyhow::Result<BTreeMap<String, String>> {
     Ok(headers)
 }
 
-fn read_text(path: &Path) -> anyhow::Result<String> {
-    let bytes = magpie_config::read_file(path);
-    let bytes = bytes.with_context(|| format!("{} cannot be read", path.display()))?;
-    Ok(String::from_utf8_lossy(&magpie_config::unmarked(bytes)).into_owned())
+/// An empty text would remove the key.
+fn read_key(path: &Path) -> anyhow::Result<String> {
+    let text = magpie_tls::read_pem(path)?;
+    if !text.contains("PRIVATE KEY-----") {
+        bail!(
+            "{} must have a private key in PEM, without a passphrase",
+            path.display()
+        );
+    }
+    Ok(text)
 }
 
 /// The file may have the key too. An empty text would remove the certificate.
 fn read_chain(path: &Path) -> anyhow::Result<String> {
-    let text = read_text(path)?;
+    let text = magpie_tls::read_pem(path)?;
     if !text.contains("-----BEGIN CERTIFICATE") {
         bail!("{} must have PEM certificates", path.display());
     }
     Ok(text)
 }
 
-fn read_pem(path: &Path) -> anyhow::Result<String> {
-    let text = read_text(path)?;
+fn read_cas(path: &Path) -> anyhow::Result<String> {
+    let text = magpie_tls::read_pem(path)?;
     // Every node and every backup would store the key.
     if text.contains("PRIVATE KEY-----") || !text.contains("-----BEGIN CERTIFICATE") {
         bail!(
