@@ -32,6 +32,7 @@ impl Caller {
             client: "",
             user: key,
             remote: Some(self.remote),
+            listener: None,
             topic: Some(path),
         });
     }

@@ -40,6 +40,8 @@ pub struct Refusal<'a> {
     pub user: Option<&'a str>,
     /// The client's address.
     pub remote: Option<SocketAddr>,
+    /// The name of the client's MQTT listener.
+    pub listener: Option<&'a str>,
     /// Topic Name, Topic Filter, or the path of the API.
     pub topic: Option<&'a str>,
 }
@@ -113,6 +115,7 @@ impl Refusal<'_> {
             client = ?cut(self.client),
             user = self.user.map(|user| tracing::field::debug(cut(user))),
             remote = self.remote.map(tracing::field::display),
+            listener = self.listener,
             topic = self.topic.map(|topic| tracing::field::debug(cut(topic))),
             repeated = (repeated > 0).then_some(repeated),
             "refused"
@@ -154,6 +157,8 @@ struct RefusalLine<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     topic: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    listener: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     repeated: Option<u64>,
 }
 
@@ -183,6 +188,7 @@ impl Line {
             user: refusal.user.map(cut),
             remote: refusal.remote,
             topic: refusal.topic.map(cut),
+            listener: refusal.listener,
             repeated: (repeated > 0).then_some(repeated),
         })
     }

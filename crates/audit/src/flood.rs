@@ -11,7 +11,7 @@ use crate::{Refusal, What};
 
 /// How long similar refusals are counted together.
 const WINDOW: Duration = Duration::from_secs(10);
-/// The most keys that are tracked. Further refusals are grouped by operation and reason only.
+/// The most keys that are tracked. Further refusals are grouped by operation, reason and listener only.
 const KINDS_MAX: usize = 1024;
 
 /// The recent refusals.
@@ -25,6 +25,7 @@ pub(crate) struct Flood {
 struct Key {
     what: What,
     why: &'static str,
+    listener: Option<Box<str>>,
     /// `None` beyond [`KINDS_MAX`].
     who: Option<Who>,
 }
@@ -94,6 +95,7 @@ impl Key {
         Self {
             what: refusal.what,
             why: refusal.why,
+            listener: refusal.listener.map(Box::from),
             who: Some(Who {
                 client: cut(refusal.client).into(),
                 user: refusal.user.map(|user| cut(user).into()),
@@ -113,6 +115,7 @@ impl Repeated {
             client: who.map_or("", |who| &who.client),
             user: who.and_then(|who| who.user.as_deref()),
             remote: self.recent.remote,
+            listener: self.key.listener.as_deref(),
             topic: self.recent.topic.as_deref(),
         }
     }

@@ -14,6 +14,7 @@ pub(crate) fn log(notice: &Refusal<'_>, repeated: u64) {
         client = (!notice.client.is_empty()).then(|| quoted(notice.client)),
         user = notice.user.map(quoted),
         remote = notice.remote.map(field::display),
+        listener = notice.listener,
         detail = notice.topic.map(quoted),
         repeated = (repeated > 0).then_some(repeated),
         "{}",

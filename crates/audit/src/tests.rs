@@ -15,6 +15,7 @@ fn refusal<'a>(client: &'a str, topic: Option<&'a str>) -> Refusal<'a> {
         client,
         user: Some("anna"),
         remote: Some("10.0.0.1:999".parse().unwrap()),
+        listener: None,
         topic,
     }
 }

@@ -9,6 +9,7 @@ use magpie_access::{PasswordHash, Policy, Subject};
 use magpie_clock::Clock;
 use magpie_codec::Text;
 use magpie_config::Problem;
+use magpie_tls::CertificateNames;
 
 use crate::http::Hook;
 use crate::identity::{By, Decision, Identity, Request};
@@ -102,6 +103,30 @@ impl Authenticator {
     #[must_use]
     pub fn takes_tokens(&self, allowed: Kinds) -> bool {
         self.jwt.is_some() && self.order(allowed).any(|it| it == Kind::Jwt)
+    }
+
+    /// The text for the audit log, if a listener with these authenticators gets no user name from
+    /// a verified certificate.
+    #[must_use]
+    pub fn why_certificate_ignored(
+        &self,
+        names: &CertificateNames,
+        allowed: Kinds,
+    ) -> Option<&'static str> {
+        if self.order(allowed).all(|it| it != Kind::Certificate) {
+            return None;
+        }
+        let Some(source) = self.config.certificate_name else {
+            return Some(
+                "no authenticator accepts the client: it has a certificate, but auth.certificate_name is not set",
+            );
+        };
+        let is_named = source
+            .username(names)
+            .is_some_and(|it| Text::try_from(it).is_ok());
+        (!is_named).then_some(
+            "no authenticator accepts the client: its certificate has no name of the kind that auth.certificate_name selects",
+        )
     }
 
     /// Authenticates by the token in place of the password, and by nothing else. Await it like

@@ -117,13 +117,13 @@ fn accept(
     let listener = gate.access.listeners.get(kind.listener);
     let refuse = |counter, why| {
         listener.refused.increment(1);
-        gate.refuse(counter, remote, why);
+        gate.refuse(counter, kind, remote, why);
     };
     let Some(listener_slot) = listener.take_slot() else {
         listener.refused.increment(1);
         metrics.refused_connection_limit.increment(1);
         let why = "connection refused: the listener's max_connections reached";
-        return gate.log(remote, why, Some(&listener.endpoint.name));
+        return gate.log(kind, remote, why, None);
     };
     let Some(slot) = acceptor.slots.take() else {
         let why = "connection refused: max_connections reached";
@@ -202,8 +202,8 @@ fn can_send_refusal(transport: Transport, acceptor: &Acceptor) -> bool {
 
 /// Runs the steps before MQTT within the CONNECT timeout. `None` means that the connection was refused and counted.
 async fn open_in_time(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
-    let (remote, transport) = (incoming.remote, incoming.kind.transport);
-    if transport == Transport::Tcp && !incoming.kind.has_proxy_header {
+    let (remote, kind) = (incoming.remote, incoming.kind);
+    if kind.transport == Transport::Tcp && !kind.has_proxy_header {
         // Plain TCP has no handshake to time out; the session enforces the CONNECT timeout.
         return open_mqtt(acceptor, incoming).await;
     }
@@ -213,7 +213,7 @@ async fn open_in_time(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened>
     opening.await.unwrap_or_else(|_| {
         let gate = &acceptor.gate;
         let why = "connection refused: the handshake exceeded session.connect_timeout";
-        gate.refuse(&gate.metrics.refused_too_slow, remote, why);
+        gate.refuse(&gate.metrics.refused_too_slow, kind, remote, why);
         None
     })
 }
@@ -234,17 +234,15 @@ async fn open_mqtt(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
     if kind.has_proxy_header {
         match magpie_transport::proxy_header(&mut socket).await {
             Ok(header) => {
-                proxied_certificate = header.verified_name.and_then(|name| {
-                    acceptor
-                        .gate
-                        .certificate_of_proxy(&listener.endpoint, remote, name)
-                });
+                proxied_certificate = header
+                    .verified_name
+                    .and_then(|name| acceptor.gate.certificate_of_proxy(kind, remote, name));
                 is_source_known = header.client.is_some();
                 remote = header.client.unwrap_or(remote);
             }
             Err(error) => {
                 acceptor.gate.metrics.refused_proxy_header.increment(1);
-                acceptor.gate.handshake_failed(remote, &error);
+                acceptor.gate.handshake_failed(kind, remote, &error);
                 return None;
             }
         }
@@ -253,7 +251,7 @@ async fn open_mqtt(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
     let is_proxied =
         kind.transport.is_websocket() && is_source_known && websocket.trusts(remote.ip());
     let mut refusal = None;
-    if !is_proxied && let Err(denied) = acceptor.gate.admit(&mut half_open, remote) {
+    if !is_proxied && let Err(denied) = acceptor.gate.admit(&mut half_open, kind, remote) {
         if !matches!(denied, Denied::Rate(_)) || !can_send_refusal(kind.transport, acceptor) {
             return None;
         }
@@ -264,7 +262,7 @@ async fn open_mqtt(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
         memory.note(Action::RefuseConnection, 1);
         let gate = &acceptor.gate;
         let why = "connection refused: the node is short of memory";
-        gate.refuse(&gate.metrics.refused_memory, remote, why);
+        gate.refuse(&gate.metrics.refused_memory, kind, remote, why);
         if !can_send_refusal(kind.transport, acceptor) {
             return None;
         }
@@ -290,14 +288,14 @@ async fn open_mqtt(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
         let mut client = remote;
         let admit = is_proxied.then_some(|forwarded| {
             client = forwarded;
-            let admitted = acceptor.gate.admit(&mut half_open, forwarded);
+            let admitted = acceptor.gate.admit(&mut half_open, kind, forwarded);
             admitted.map_err(UpgradeRefusal::from)
         });
         let tls = listener.tls.as_ref();
         match magpie_transport::open(socket, remote, kind, websocket, tls, admit, turn).await {
             Ok(opened) => opened,
             Err(error) => {
-                acceptor.gate.handshake_failed(client, &error);
+                acceptor.gate.handshake_failed(kind, client, &error);
                 return None;
             }
         }
@@ -333,10 +331,11 @@ async fn wait_for_turn(
     opened_at: Instant,
 ) -> Result<Option<Turn>, NoTurn> {
     let deadline = magpie_task::deadline(opened_at, acceptor.config.session.connect_timeout);
-    let begun = magpie_transport::begun(socket, kind, &acceptor.config.websocket);
+    let log = |why| acceptor.gate.log(kind, remote, why, None);
+    let begun = magpie_transport::begun(socket, kind, &acceptor.config.websocket, log);
     if kind.transport != Transport::Tcp {
         begun.await.map_err(|error| {
-            acceptor.gate.handshake_failed(remote, &error);
+            acceptor.gate.handshake_failed(kind, remote, &error);
             NoTurn::Ended
         })?;
     } else if timeout_at(deadline.into(), begun).await.is_err() {
@@ -348,7 +347,7 @@ async fn wait_for_turn(
     let Some(turn) = admission.turn(queued_at + remaining / 2).await else {
         let gate = &acceptor.gate;
         let why = "connection refused: more clients are connecting than the node can admit";
-        gate.refuse(&gate.metrics.refused_busy, remote, why);
+        gate.refuse(&gate.metrics.refused_busy, kind, remote, why);
         return Err(NoTurn::Busy);
     };
     if abandoned::before_reading(socket, queued_at.elapsed()) {

@@ -26,6 +26,6 @@ pub use sockets::{BindError, Kind, Listener, Listening, bind, check_can_bind};
 pub use stream::{InMemory, Stream};
 pub use tls::{
     CertificateFiles, ClientCaFiles, ClientVerifier, ServerCertificate, TicketKeys, Tls, TlsConfig,
-    check_tls_options, why_certificate_refused, why_unsupported,
+    check_tls_options, is_alpn_refused, why_certificate_refused, why_unsupported,
 };
 pub use websocket_config::WebSocketConfig;

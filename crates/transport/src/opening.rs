@@ -1,5 +1,6 @@
 //! The steps that precede MQTT on a new connection: the PROXY header, the TLS handshake, and the WebSocket upgrade.
 
+mod mismatch;
 mod waiting;
 
 use std::io;
@@ -134,21 +135,37 @@ pub async fn open(
 
 /// Waits for the client's first bytes: all of a ClientHello or of an upgrade request, or any of plain MQTT. Until then, a connection costs only its socket.
 ///
+/// If those bytes belong to another protocol, `on_mismatch` gets a line for the log. The next steps refuse such a client.
+///
 /// # Errors
 /// The ClientHello is too long, or the socket failed.
 pub async fn begun(
     socket: &mut TcpStream,
     kind: Kind,
     config: &WebSocketConfig,
+    on_mismatch: impl FnOnce(&'static str),
 ) -> Result<(), OpeningError> {
+    let mut on_mismatch = Some(on_mismatch);
+    let mut inspect = move |bytes: &[u8]| {
+        if let Some(why) = mismatch::explain(kind, bytes)
+            && let Some(report) = on_mismatch.take()
+        {
+            report(why);
+        }
+    };
     match kind.transport {
         Transport::Tcp => {
             // Readiness is not enough: the runtime assumes that an accepted socket is readable.
-            let waiting = waiting::wait_for::<1>(socket, |_| Ok(true));
+            let is_enough = |bytes: &[u8]| {
+                inspect(bytes);
+                Ok(true)
+            };
+            let waiting = waiting::wait_for::<{ mismatch::PREFIX_BYTES }>(socket, is_enough);
             waiting.await.map_err(|_| OpeningError::Ended)
         }
         Transport::Tls | Transport::Wss => {
             let is_enough = |bytes: &[u8]| {
+                inspect(bytes);
                 let complete = client_hello::is_complete(bytes);
                 complete.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
             };
@@ -157,7 +174,10 @@ pub async fn begun(
         }
         Transport::Ws => {
             let rules = config.rules(kind.is_loopback);
-            let is_enough = |bytes: &[u8]| Ok(upgrade::answer(bytes, rules).is_some());
+            let is_enough = |bytes: &[u8]| {
+                inspect(bytes);
+                Ok(upgrade::answer(bytes, rules).is_some())
+            };
             let waiting = waiting::wait_for::<HEAD_BYTES_MAX>(socket, is_enough);
             waiting.await.map_err(|_| OpeningError::Ended)
         }

@@ -20,7 +20,7 @@ use tokio_rustls::rustls::sign::SingleCertAndKey;
 
 pub use certificate::{CertificateFiles, ServerCertificate};
 pub use client_ca::{ClientCaFiles, ClientVerifier};
-pub use refusal::why_certificate_refused;
+pub use refusal::{is_alpn_refused, why_certificate_refused};
 pub use tickets::TicketKeys;
 pub use unsupported::why_unsupported;
 
@@ -62,6 +62,13 @@ pub fn check_tls_options(
 ) {
     if alpn.iter().any(|name| !(1..=255).contains(&name.len())) {
         let what = "each name must have 1 to 255 bytes";
+        problems.push(Problem::new(format!("{section}tls_alpn"), what));
+    }
+    if alpn
+        .iter()
+        .any(|name| name.contains(|it: char| it == ',' || it.is_whitespace()))
+    {
+        let what = r#"a name has a comma or a space; quote each name separately, as in ["mqtt", "x-amzn-mqtt-ca"]"#;
         problems.push(Problem::new(format!("{section}tls_alpn"), what));
     }
     if record_size.is_some_and(|it| !RECORD_BYTES.contains(&it.as_u64())) {

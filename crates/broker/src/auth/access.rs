@@ -3,7 +3,6 @@
 //! The policy is compiled from the users, ACL rules and bans in the control group. This module keeps no state per connection; that is in
 //! `permissions`.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -102,7 +101,7 @@ impl Access {
             .as_ref()
             .and_then(|it| it.subject.username.as_deref());
         let client = handle.client().map_or("", |client| &client.0);
-        self.audit_refusal(what, why, client, user, handle.peer.remote, topic);
+        self.audit_refusal(what, why, client, user, &handle.peer, topic);
     }
 
     /// Like [`refused`](Self::refused), for a client whose identity is not in its handle yet.
@@ -112,18 +111,19 @@ impl Access {
         why: &'static str,
         client: &str,
         user: Option<&str>,
-        remote: SocketAddr,
+        peer: &Peer,
         topic: Option<&str>,
     ) {
         if self.traces.is_on() {
-            self.traces.refused(client, user, remote, why, topic);
+            self.traces.refused(client, user, peer.remote, why, topic);
         }
         self.audit.refused(&Refusal {
             what,
             why,
             client,
             user,
-            remote: Some(remote),
+            remote: Some(peer.remote),
+            listener: self.listeners.name_of(peer),
             topic,
         });
     }

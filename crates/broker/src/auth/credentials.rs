@@ -10,6 +10,7 @@ use magpie_session::Credentials;
 use magpie_state::Version;
 use magpie_transport::Peer;
 
+use crate::auth::access::Access;
 use crate::listener_table::ListenerAuth;
 
 /// Builds the request for the authenticators. It copies its fields, so that it does not pin the read buffer.
@@ -46,6 +47,34 @@ pub(crate) fn client_key(peer: &Peer) -> Option<KeyHash> {
 /// The [key](client_key) for a will or a scheduled message, if the data format can store it.
 pub(crate) fn stored_key(peer: &Peer, cluster: &Cluster) -> Option<KeyHash> {
     client_key(peer).filter(|_| cluster.allows(Version::KEY_BANS))
+}
+
+/// Like [`reason`], but says why a certificate has not authenticated a client that needed one.
+pub(crate) fn explain(
+    refusal: Refusal,
+    access: &Access,
+    peer: &Peer,
+) -> (ReasonCode, &'static str) {
+    let (code, why) = reason(refusal);
+    let (Refusal::NotAuthorized, Some(number)) = (refusal, peer.listener) else {
+        return (code, why);
+    };
+    let trusted_proxies = &access
+        .listeners
+        .get(number)
+        .endpoint
+        .proxy_certificates_from;
+    let cause = match &peer.certificate {
+        Some(names) => {
+            let allowed = access.listeners.auth_of(peer).authenticators;
+            access.authenticator.why_certificate_ignored(names, allowed)
+        }
+        None if trusted_proxies.is_empty() => None,
+        None => Some(
+            "no authenticator accepts the client: no trusted proxy has sent the name of a verified certificate; HAProxy needs send-proxy-v2-ssl-cn",
+        ),
+    };
+    (code, cause.unwrap_or(why))
 }
 
 /// The reason code for CONNACK (or for DISCONNECT after re-authentication), and the text for the audit log.

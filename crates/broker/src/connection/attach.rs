@@ -73,8 +73,8 @@ impl Driver {
             Ok(claim) => claim,
             Err(why) => {
                 let user = permissions.username().map(|it| it.as_str());
-                let remote = self.handle.peer.remote;
-                access.audit_refusal(What::Connect, why, &wanted.client_id, user, remote, None);
+                let peer = &self.handle.peer;
+                access.audit_refusal(What::Connect, why, &wanted.client_id, user, peer, None);
                 let refused = Answer::AttachRefused(ReasonCode::ClientIdentifierNotValid);
                 return self.session.handle_answer(ticket, refused, now);
             }
@@ -95,8 +95,8 @@ impl Driver {
         if let Some(will) = denied.filter(|_| !will_needs_membership) {
             let subject = &permissions.identity().subject;
             let (client, user) = (&subject.client_id, subject.username.as_deref());
-            let (remote, topic) = (self.handle.peer.remote, Some(will.topic.as_str()));
-            access.audit_refusal(What::Will, "no rule allows it", client, user, remote, topic);
+            let (peer, topic) = (&self.handle.peer, Some(will.topic.as_str()));
+            access.audit_refusal(What::Will, "no rule allows it", client, user, peer, topic);
             if bridge_of(&will.topic).is_none() {
                 let refused = Answer::AttachRefused(ReasonCode::NotAuthorized);
                 return self.session.handle_answer(ticket, refused, now);

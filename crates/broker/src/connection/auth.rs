@@ -17,7 +17,7 @@ use tracing::Span;
 
 use super::Driver;
 use crate::auth::access::{Access, audit_reason};
-use crate::auth::credentials::{reason, request};
+use crate::auth::credentials::{explain, reason, request};
 use crate::auth::permissions::Permissions;
 use crate::auth::rehash;
 use crate::handle::Handle;
@@ -84,7 +84,10 @@ impl Driver {
             return self.continue_auth(ticket, credentials.data.as_ref(), true, now);
         }
         match access.authenticator.at_once(&policy, &request) {
-            Some(result) => self.authenticated(ticket, result.map_err(reason), None, now),
+            Some(result) => {
+                let result = result.map_err(|it| explain(it, access, &self.handle.peer));
+                self.authenticated(ticket, result, None, now);
+            }
             None => {
                 let (access, handle) = (Arc::clone(&self.node.access), Arc::clone(&self.handle));
                 task::spawn(run_authenticators(access, handle, request, ticket));
@@ -184,9 +187,9 @@ impl Driver {
             reason = ReasonCode::ServerBusy;
         }
         let client = self.session.client_id().map_or("", |id| id.as_str());
-        let remote = self.handle.peer.remote;
+        let peer = &self.handle.peer;
         let access = &self.node.access;
-        access.audit_refusal(What::Connect, why, client, self.claimed(), remote, None);
+        access.audit_refusal(What::Connect, why, client, self.claimed(), peer, None);
         let answer = Answer::Authenticated(Err(reason));
         self.session.handle_answer(ticket, answer, now);
     }

@@ -12,7 +12,7 @@ use magpie_inbox::{self as inbox, Gap, QueueLock};
 use magpie_session::{Answer, Eviction, Subscription, Ticket};
 
 use super::Driver;
-use crate::auth::credentials::reason;
+use crate::auth::credentials::explain;
 use crate::mailbox::{MailboxEvent, Resumed};
 use crate::subscribe::{Authorized, Next};
 use crate::{clock, publish};
@@ -48,7 +48,8 @@ impl Driver {
             }
             MailboxEvent::Authenticated { ticket, result } => {
                 let result = result.map(|identity| *identity);
-                self.authenticated(ticket, result.map_err(reason), None, now);
+                let result = result.map_err(|it| explain(it, &self.node.access, &self.handle.peer));
+                self.authenticated(ticket, result, None, now);
             }
             MailboxEvent::Finish(reply_to) => {
                 self.waiters.get_or_insert_default().newer.push(reply_to)

@@ -78,6 +78,7 @@ impl Notices<'_> {
                 .as_ref()
                 .and_then(|it| it.subject.username.as_deref()),
             remote: Some(self.handle.peer.remote),
+            listener: self.access.listeners.name_of(&self.handle.peer),
             topic: detail,
         });
     }

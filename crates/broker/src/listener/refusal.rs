@@ -8,7 +8,7 @@ use std::time::Instant;
 use magpie_audit::{Refusal, What};
 use magpie_auth::CertificateNames;
 use magpie_task::Live;
-use magpie_transport::{Endpoint, OpeningError, UpgradeRefusal};
+use magpie_transport::{Kind, OpeningError, Peer, UpgradeRefusal};
 use metrics::Counter;
 
 use crate::auth::access::Access;
@@ -42,7 +42,12 @@ pub(super) struct Gate {
 
 impl Gate {
     /// Applies the bans and limits to a client's address, once per connection. Counts and logs a refusal.
-    pub(super) fn admit(&self, half_open: &mut HalfOpen, remote: SocketAddr) -> Result<(), Denied> {
+    pub(super) fn admit(
+        &self,
+        half_open: &mut HalfOpen,
+        kind: Kind,
+        remote: SocketAddr,
+    ) -> Result<(), Denied> {
         self.check(half_open, remote).inspect_err(|denied| {
             let metrics = &self.metrics;
             let (counter, why) = match denied {
@@ -63,7 +68,7 @@ impl Gate {
                     "connection refused: max_connect_rate exceeded",
                 ),
             };
-            self.refuse(counter, remote, why);
+            self.refuse(counter, kind, remote, why);
         })
     }
 
@@ -90,10 +95,11 @@ impl Gate {
     /// The client certificate with the Common Name that a PROXY header reports, if the listener trusts that proxy.
     pub(super) fn certificate_of_proxy(
         &self,
-        listener: &Endpoint,
+        kind: Kind,
         proxy: SocketAddr,
         name: String,
     ) -> Option<Arc<CertificateNames>> {
+        let listener = &self.access.listeners.get(kind.listener).endpoint;
         if listener.takes_certificates_from(proxy.ip()) {
             return Some(Arc::new(CertificateNames {
                 common_name: Some(name),
@@ -102,54 +108,79 @@ impl Gate {
         }
         if !listener.proxy_certificates_from.is_empty() {
             let why = "certificate name ignored: the proxy is not in the listener's proxy_certificates_from";
-            self.log(proxy, why, Some(&listener.name));
+            self.log(kind, proxy, why, None);
         }
         None
     }
 
     /// Counts and logs a failed handshake. A peer that merely closes the connection is not logged: TCP health checks do that.
-    pub(super) fn handshake_failed(&self, remote: SocketAddr, error: &OpeningError) {
+    pub(super) fn handshake_failed(&self, kind: Kind, remote: SocketAddr, error: &OpeningError) {
         match error {
             OpeningError::ProxyHeader => {
                 let why = "connection refused: proxy_protocol is set, but the PROXY header is missing or invalid";
-                self.log(remote, why, None);
+                self.log(kind, remote, why, None);
             }
-            OpeningError::Tls(error) => {
-                self.metrics.refused_tls.increment(1);
-                let refused = magpie_transport::why_certificate_refused(error);
-                if let Some(why) = refused {
-                    self.access
-                        .audit_refusal(What::Connect, why, "", None, remote, None);
-                }
-                if let Some(why) = magpie_transport::why_unsupported(error) {
-                    self.log(remote, why, None);
-                } else if refused.is_none() && error.kind() == io::ErrorKind::InvalidData {
-                    let why = "connection refused: the TLS handshake failed";
-                    self.log(remote, why, Some(&error.to_string()));
-                }
-            }
+            OpeningError::Tls(error) => self.tls_failed(kind, remote, error),
             OpeningError::Upgrade(refusal, detail) => {
                 self.metrics.refused_upgrade.increment(1);
-                self.log(remote, refusal.reason(), detail.as_deref());
+                self.log(kind, remote, refusal.reason(), detail.as_deref());
             }
             OpeningError::NotAdmitted | OpeningError::Ended => {}
         }
     }
 
+    fn tls_failed(&self, kind: Kind, remote: SocketAddr, error: &io::Error) {
+        self.metrics.refused_tls.increment(1);
+        let refused = magpie_transport::why_certificate_refused(error);
+        if let Some(why) = refused {
+            let peer = Peer {
+                transport: kind.transport,
+                listener: Some(kind.listener),
+                ..Peer::tcp(remote)
+            };
+            self.access
+                .audit_refusal(What::Connect, why, "", None, &peer, None);
+        }
+        if let Some(why) = magpie_transport::why_unsupported(error) {
+            self.log(kind, remote, why, None);
+        } else if magpie_transport::is_alpn_refused(error) {
+            let why = "connection refused: the client offers no ALPN name that the listener accepts; see tls_alpn";
+            let tls = self.access.listeners.get(kind.listener).tls.as_ref();
+            let accepted = tls.map(|it| format!("accepted: {}", it.config().alpn.join(", ")));
+            self.log(kind, remote, why, accepted.as_deref());
+        } else if refused.is_none() && error.kind() == io::ErrorKind::InvalidData {
+            let why = "connection refused: the TLS handshake failed";
+            self.log(kind, remote, why, Some(&error.to_string()));
+        }
+    }
+
     /// Counts and logs a refusal.
-    pub(super) fn refuse(&self, counter: &Counter, remote: SocketAddr, why: &'static str) {
+    pub(super) fn refuse(
+        &self,
+        counter: &Counter,
+        kind: Kind,
+        remote: SocketAddr,
+        why: &'static str,
+    ) {
         counter.increment(1);
-        self.log(remote, why, None);
+        self.log(kind, remote, why, None);
     }
 
     /// Logs a refusal at the default level, rate limited.
-    pub(super) fn log(&self, remote: SocketAddr, why: &'static str, detail: Option<&str>) {
+    pub(super) fn log(
+        &self,
+        kind: Kind,
+        remote: SocketAddr,
+        why: &'static str,
+        detail: Option<&str>,
+    ) {
         self.access.audit.notice(&Refusal {
             what: What::Connect,
             why,
             client: "",
             user: None,
             remote: Some(remote),
+            listener: Some(&self.access.listeners.get(kind.listener).endpoint.name),
             topic: detail,
         });
     }

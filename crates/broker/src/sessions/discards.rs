@@ -53,6 +53,7 @@ pub(super) async fn report(
         client: handle.client().map_or("", |client| &client.0),
         user: session.owner.as_deref(),
         remote: Some(handle.peer.remote),
+        listener: access.listeners.name_of(&handle.peer),
         topic: Some(&size),
     });
 }

@@ -13,6 +13,7 @@ use tokio_rustls::rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
 };
 
+use super::refusal::blame_key;
 use crate::listener_config::ClientCertificate;
 
 /// The settings for client certificates of one section of the configuration.
@@ -112,6 +113,7 @@ impl ClientCertVerifier for ClientVerifier {
     ) -> Result<HandshakeSignatureValid, Error> {
         self.chains
             .verify_tls12_signature(message, certificate, signature)
+            .map_err(|error| blame_key(error, certificate))
     }
 
     fn verify_tls13_signature(
@@ -122,6 +124,7 @@ impl ClientCertVerifier for ClientVerifier {
     ) -> Result<HandshakeSignatureValid, Error> {
         self.chains
             .verify_tls13_signature(message, certificate, signature)
+            .map_err(|error| blame_key(error, certificate))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -1,8 +1,9 @@
-//! Explains to the operator why a client certificate was refused. TLS gives the client almost no detail.
+//! Explains to the operator why a client certificate or a handshake was refused. TLS gives the client almost no detail.
 
 use std::io;
+use std::sync::Arc;
 
-use tokio_rustls::rustls::{CertificateError, Error};
+use tokio_rustls::rustls::{CertificateError, Error, OtherError};
 
 /// The reason as text for the audit log. `None` if the handshake failed for another reason, such as a port scan.
 pub fn why_certificate_refused(error: &io::Error) -> Option<&'static str> {
@@ -23,6 +24,15 @@ pub fn why_certificate_refused(error: &io::Error) -> Option<&'static str> {
         CertificateError::UnknownIssuer => {
             "the client certificate is not signed by a CA of tls_client_ca"
         }
+        CertificateError::BadSignature => {
+            "the client certificate's signature does not fit the CA of that name in tls_client_ca: another CA with the same name has issued it, or the CA has an RSA key below 2048 bits"
+        }
+        CertificateError::Other(OtherError(other)) if other.is::<ShortKey>() => {
+            "the client certificate has an RSA key below 2048 bits"
+        }
+        CertificateError::Other(OtherError(other)) if other.is::<WrongKey>() => {
+            "the client's private key does not belong to its certificate"
+        }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "the client certificate is not for clients"
         }
@@ -33,11 +43,41 @@ pub fn why_certificate_refused(error: &io::Error) -> Option<&'static str> {
     })
 }
 
+/// Whether the client has offered only ALPN names that the listener does not accept.
+#[must_use]
+pub fn is_alpn_refused(error: &io::Error) -> bool {
+    let error = error.get_ref().and_then(|it| it.downcast_ref::<Error>());
+    matches!(error, Some(Error::NoApplicationProtocol))
+}
+
+/// Refines the error for the client's signature of the handshake, which rustls reports like a
+/// CA's wrong signature of the certificate.
+pub(super) fn blame_key(error: Error, certificate: &[u8]) -> Error {
+    if !matches!(
+        error,
+        Error::InvalidCertificate(CertificateError::BadSignature)
+    ) {
+        return error;
+    }
+    let cause = if magpie_tls::has_short_rsa_key(certificate) {
+        OtherError(Arc::new(ShortKey))
+    } else {
+        OtherError(Arc::new(WrongKey))
+    };
+    CertificateError::Other(cause).into()
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the RSA key is too short")]
+struct ShortKey;
+
+#[derive(Debug, thiserror::Error)]
+#[error("another key has signed the handshake")]
+struct WrongKey;
+
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
-
-    use std::sync::Arc;
 
     use tokio_rustls::rustls::pki_types::pem::PemObject as _;
     use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
