@@ -245,7 +245,12 @@ impl AuthConfig {
                  tokens for this cluster",
             )
         });
-        warning.into_iter().collect()
+        let mut warnings = Vec::from_iter(warning);
+        if self.certificate_client_id && self.certificate_name.is_none() {
+            let what = "has no effect, because no client is authenticated by its certificate; set auth.certificate_name";
+            warnings.push(Problem::new("auth.certificate_client_id", what));
+        }
+        warnings
     }
 
     /// The setting that an authenticator needs, if it is not set.

@@ -3,6 +3,7 @@
 //! The struct `Settings` and its sections declare everything that can be set. Flags, environment variables, `--help` and the configuration reference
 //! are derived from them. `magpie start` and `magpie check-config` both call [`NodeConfig::load`], which reports all problems at once.
 
+mod address_clashes;
 mod bounds;
 pub(crate) mod cluster_issuer;
 pub(crate) mod cluster_wide;
@@ -24,6 +25,7 @@ mod secrets;
 mod settings;
 mod toml_file;
 
+pub use address_clashes::addresses_overlap;
 pub(crate) use comparison::StartValues;
 pub use effective::effective_settings;
 pub use flags::ConfigArgs;

@@ -147,6 +147,12 @@ impl NamedListener {
         if self.listen.is_none() {
             wrong("listen", "must be set, as in \"0.0.0.0:8883\"");
         }
+        let has_alpn = |name: &str| alpn.iter().any(|it| it == name);
+        let breaks_websocket = has_alpn("h2") || !(alpn.is_empty() || has_alpn("http/1.1"));
+        if self.transport == Transport::Wss && breaks_websocket {
+            let what = "must have \"http/1.1\" and not \"h2\", because WebSocket begins with HTTP/1.1, and browsers could not connect otherwise";
+            wrong("tls_alpn", what);
+        }
         if self.max_connections == Some(0) {
             wrong("max_connections", "must be at least 1");
         }

@@ -103,10 +103,17 @@ pub(crate) fn similar(path: &str) -> Option<String> {
     let of_listener = listener.flat_map(|(name, _)| {
         of_section(LISTENER).map(move |key| format!("listeners.{name}.{}", key.name))
     });
+    let distance = |known: &str| {
+        if lacks_a_word(path, known) {
+            1
+        } else {
+            strsim::damerau_levenshtein(known, path)
+        }
+    };
     known()
         .map(|key| key.path())
         .chain(of_listener)
-        .map(|known| (strsim::damerau_levenshtein(&known, path), known))
+        .map(|known| (distance(&known), known))
         .min()
         .filter(|(distance, _)| *distance <= 3)
         .map(|(_, known)| known)
@@ -115,6 +122,13 @@ pub(crate) fn similar(path: &str) -> Option<String> {
             let name = path.rsplit('.').next()?;
             known().find(|key| key.name == name).map(|key| key.path())
         })
+}
+
+/// Whether `path` is `known` without one of its inner words, as `tls_crl` is `tls_client_crl`.
+fn lacks_a_word(path: &str, known: &str) -> bool {
+    let words = Vec::from_iter(known.split('_'));
+    let without = |at: usize| [&words[..at], &words[at + 1..]].concat().join("_");
+    (1..words.len() - 1).any(|at| without(at) == path)
 }
 
 impl Key {

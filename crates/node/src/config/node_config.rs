@@ -9,6 +9,7 @@ use magpie_auth::AuthConfig;
 use magpie_cluster::ConfigError;
 use magpie_task::Live;
 
+use super::address_clashes::AddressClashes;
 use super::comparison::{self, StartValues};
 use super::keys::{self, Key};
 use super::layers::{self, Layers, Merged};
@@ -122,7 +123,13 @@ impl NodeConfig {
                 .map(|it| merged.locate(&it.key, it.what)),
         );
         if problems.is_empty() {
-            let broker = config.broker.warnings().into_iter().chain(auth_warnings);
+            let overlaps = AddressClashes::find(settings, &config.broker).warnings;
+            let broker = config
+                .broker
+                .warnings()
+                .into_iter()
+                .chain(auth_warnings)
+                .chain(overlaps);
             let issuer = config
                 .cluster
                 .tls
@@ -295,8 +302,8 @@ impl NodeConfig {
             }
             None => {}
         }
-        for (key, what) in address_clashes(settings, &self.broker) {
-            report(&key, what);
+        for clash in AddressClashes::find(settings, &self.broker).errors {
+            report(&clash.key, clash.what);
         }
         problems
     }
@@ -359,44 +366,6 @@ fn seed_warnings(settings: &Settings) -> Vec<Finding> {
         warnings.push(("cluster_listen", what));
     }
     warnings
-}
-
-/// Finds listeners that are configured with the same address and port.
-fn address_clashes(settings: &Settings, broker: &magpie_broker::Config) -> Vec<(String, String)> {
-    let others = [
-        ("cluster_listen", Some(settings.cluster_listen)),
-        ("http_listen", Some(settings.http_listen)),
-        ("https_listen", settings.listener.https_listen),
-    ];
-    let others = others
-        .into_iter()
-        .filter_map(|(key, address)| Some((key.to_owned(), address?)));
-    let mut mqtt = broker
-        .endpoints()
-        .into_iter()
-        .map(|it| (it.key, it.address));
-    let listeners = mqtt.next().into_iter().chain(others).chain(mqtt);
-    let mut taken: Vec<(String, SocketAddr)> = Vec::new();
-    let mut clashes = Vec::new();
-    for (key, address) in listeners.filter(|(_, address)| address.port() != 0) {
-        // Some systems let the listeners of the top level overlap, and earlier releases allowed that.
-        let is_named = keys::split_listener(&key).is_some();
-        let overlaps = |other: &SocketAddr| {
-            let has_wildcard = address.ip().is_unspecified() || other.ip().is_unspecified();
-            has_wildcard && address.port() == other.port() && address.is_ipv4() == other.is_ipv4()
-        };
-        let mut before = taken.iter().rev();
-        match before.find(|(_, other)| *other == address || (is_named && overlaps(other))) {
-            // The broker's own validation reports this pair.
-            Some((other, _)) if !(other == "mqtt_listen" && key == "mqtt_plain_listen") => {
-                let what = format!("{address} is also {other}; give each its own port");
-                clashes.push((key.clone(), what));
-            }
-            _ => {}
-        }
-        taken.push((key, address));
-    }
-    clashes
 }
 
 fn check_host_port(text: &str) -> Result<(), &'static str> {

@@ -330,6 +330,11 @@ fn mistakes_in_named_listeners_are_explained() {
             "did you mean listeners.a.listen?",
         ),
         (
+            "[listeners.a]\ntls_crl = 'a'",
+            "did you mean listeners.a.tls_client_crl?",
+        ),
+        ("tls_ca = 'a'", "did you mean tls_client_ca?"),
+        (
             "[listeners.a]\ntransport = 'ssl'",
             "expected one of tcp, tls, ws, wss",
         ),

@@ -140,6 +140,7 @@ fn a_secret_that_cannot_be_read_is_reported_once() {
 fn a_named_listener_is_refused_if_a_setting_would_have_no_effect() {
     for (name, value, expected) in [
         ("listen", "0.0.0.0:1883", "is also mqtt_listen"),
+        ("listen", "[::]:1883", "is also mqtt_listen"),
         ("auth", "http", "that auth.order leaves out"),
         ("auth", "", "no client could connect"),
         ("max_connections", "0", "must be at least 1"),
