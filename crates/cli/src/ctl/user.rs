@@ -187,8 +187,13 @@ impl UserArgs {
             } => {
                 let password = password::read(password.password_file.as_deref())?;
                 let scram = *scram;
+                // The request below reports why the user cannot be read.
+                let before = node.user(name).read().ok();
                 node.set_password(name, &NewPassword { password, scram })
                     .send()?;
+                if let Some(before) = &before {
+                    limits::warn_if_lifted_by_password(before);
+                }
                 let text = format!("the password of {name} is set; its connections are closed");
                 print(json, json!({ "changed": name }), &text);
                 Ok(())

@@ -132,7 +132,8 @@ async fn credentials(
         return Ok((None, None));
     }
     let Some(password) = declared.password.clone() else {
-        return Err(ApiError::bad_request(&"missing field `password`"));
+        let why = "missing field `password`; a user that only holds the limits for certificates needs `no_password = true`";
+        return Err(ApiError::bad_request(&why));
     };
     // A new salt would close the user's connections.
     if let Some(known) = known

@@ -6,6 +6,11 @@ use magpie_admin_client::NodeHttp;
 use crate::ctl::sessions::last_seen;
 use crate::ctl::table::{Table, or_dash};
 
+/// The advice for a client that has left no trace, while connections are not recorded.
+pub(super) const HOW_TO_RECORD: &str = "to see when and why clients disconnect from now on, run \
+    `magpie ctl settings set cluster.connection_events true` and \
+    `magpie ctl history set '$events/connections/+' --for 30d --bytes 1GiB`";
+
 /// Returns `None` if the node is of an older release, or cannot read history now. The rest of the
 /// command is useful without the list.
 pub(super) fn read(node: &NodeHttp, client: &str) -> Option<ConnectionList> {

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use anyhow::bail;
 use magpie_admin::api::clients::{Certificate, Params};
 use magpie_admin::api::subscriptions::Subscription;
 use magpie_admin::api::target::Nodes;
@@ -22,9 +23,17 @@ pub(super) fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<
     let subscriptions =
         Paged::<Subscription>::read("subscriptions", SUBSCRIPTIONS_MAX, None, request);
     let has_ended = ended.as_ref().is_some_and(|it| !it.connections.is_empty());
+    let is_unrecorded = ended.as_ref().is_some_and(|it| !it.recorded);
     // A client with a clean session is known only by its ended connections while it is offline.
-    let is_gone =
-        subscriptions.is_err() && has_ended && node.session(client).send_if_found()?.is_none();
+    let is_gone = subscriptions.is_err()
+        && (has_ended || is_unrecorded)
+        && node.session(client).send_if_found()?.is_none();
+    if is_gone
+        && !has_ended
+        && let Err(error) = &subscriptions
+    {
+        bail!("{error:#}; {}", connections::HOW_TO_RECORD);
+    }
     let subscriptions = (!is_gone).then_some(subscriptions).transpose()?;
     let subscriptions = subscriptions.as_ref().map_or(&[][..], |it| it.rows());
     // The shortest id that begins with it is the first one.

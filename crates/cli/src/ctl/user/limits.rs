@@ -1,8 +1,10 @@
 //! `ctl user limits`: a user's rate limits and quotas, which override the configuration.
 
+use anyhow::bail;
 use bytesize::ByteSize;
 use clap::Args;
 use magpie_access::Limits;
+use magpie_admin::api::users::User;
 use magpie_admin_client::NodeHttp;
 use serde_json::json;
 
@@ -79,6 +81,18 @@ pub(super) fn text(limits: Limits) -> String {
     }
 }
 
+/// Call this after setting a password: certificates take no limits from a user who has one.
+pub(super) fn warn_if_lifted_by_password(before: &User) {
+    if before.no_password && before.limits != Limits::default() {
+        eprintln!(
+            "warning: certificates with the name {} now have the configured limits, and no longer {}, because the user has a password; \
+             to undo this, remove the user, add it with --no-password, and set its limits again",
+            before.name,
+            text(before.limits)
+        );
+    }
+}
+
 /// Sets them, or shows them if there is nothing to be set.
 pub(super) fn run(
     node: &NodeHttp,
@@ -86,7 +100,12 @@ pub(super) fn run(
     args: &LimitsArgs,
     json: bool,
 ) -> anyhow::Result<()> {
-    let user = node.user(name).read()?;
+    let Some(user) = node.user(name).send_if_found()? else {
+        bail!(
+            "there is no user \"{name}\"; for a device with a certificate, add one with `magpie ctl user add --no-password`"
+        );
+    };
+    let user = user.parse()?;
     if args.is_empty() {
         let text = match user.limits == Limits::default() {
             true => format!("the limits of {name} are as configured"),
