@@ -68,4 +68,3 @@ pub use packet_trace::{TraceEvent, TraceWanted, Traced};
 pub use publish::refusal::{Cause as RefusalCause, Refusal};
 pub use publish::scheduled::is_scheduled;
 pub use publish::{Accepted, NewMessage, NotPublished};
-pub use subscribe::queue::QUEUE_GROUPS;

@@ -4,9 +4,9 @@ use axum::Json;
 use axum::extract::State;
 use magpie_access::Scope::Read;
 use magpie_access::{Action, Effect, Policy, Subject, check_name, needs_a_rule};
-use magpie_broker::{Login, QUEUE_GROUPS, queue_group};
+use magpie_broker::{Login, queue_group};
 use magpie_codec::{Text, TopicFilter, TopicName};
-use magpie_state::{TopicMembership, VisibleHistory, any_covering};
+use magpie_state::{TopicMembership, Version, VisibleHistory, any_covering};
 use serde::{Deserialize, Serialize};
 
 use super::acl;
@@ -108,12 +108,13 @@ async fn explain(
     }
     if let Some(group) = params.queue_group() {
         let topics = group.filter();
-        if cluster.allows(QUEUE_GROUPS) {
+        if cluster.allows(Version::QUEUE_GROUPS) {
             answer = answer.with_group(by_rules(&policy, &subject, action, topics), topics);
         } else {
             answer.why = format!(
-                "{}; nothing from {topics} arrives, because $queue/ joins a share group only with data format {QUEUE_GROUPS}",
-                answer.why
+                "{}; nothing from {topics} arrives, because $queue/ joins a share group only with data format {}",
+                answer.why,
+                Version::QUEUE_GROUPS
             );
         }
     }

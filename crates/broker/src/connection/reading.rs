@@ -12,6 +12,7 @@ use bytes::{BufMut as _, BytesMut};
 use magpie_codec::Packet;
 use magpie_failpoint::fail_point;
 use magpie_session::Eviction;
+use magpie_state::Version;
 use tokio_util::io::poll_read_buf;
 
 use super::buffer_pool;
@@ -315,7 +316,7 @@ impl Driver {
             Packet::Connect(connect) => self.note_connect(connect),
             Packet::Subscribe(_) | Packet::Unsubscribe(_) => {
                 self.reserve_history(packet);
-                let joins_queues = self.node.cluster.allows(crate::QUEUE_GROUPS);
+                let joins_queues = self.node.cluster.allows(Version::QUEUE_GROUPS);
                 self.session.join_queues(joins_queues);
             }
             _ => {}

@@ -2,11 +2,6 @@
 
 use magpie_codec::ReasonCode;
 use magpie_session::{Subscription, queue_group, refuses_queue};
-use magpie_state::Version;
-
-/// The data format from which `$queue/` joins a share group. An older release would not leave that
-/// group when its client unsubscribes.
-pub const QUEUE_GROUPS: Version = Version(8);
 
 /// The positions of the subscriptions that have succeeded although the other one of their filter
 /// is refused, each with the reason.

@@ -238,6 +238,8 @@ impl Version {
     pub const PASSWORDLESS_USERS: Self = Self(8);
     /// An attach can replace the session of another user.
     pub const SESSION_REPLACEMENT: Self = Self(8);
+    /// `$queue/` joins a share group, which an older release would not leave at an UNSUBSCRIBE.
+    pub const QUEUE_GROUPS: Self = Self(8);
     /// History rules and sinks can store QoS 0 messages.
     pub const STORED_QOS0: Self = Self(8);
 }
