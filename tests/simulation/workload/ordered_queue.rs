@@ -15,7 +15,8 @@ use crate::world::World;
 
 /// No wildcard of a device matches a topic that begins with `$`.
 const PREFIX: &str = "$jobs";
-const TOPICS: usize = 24;
+/// A prime, so that members who merely take turns would get other topics in each round.
+const TOPICS: usize = 23;
 const ROUNDS: usize = 3;
 const ARRIVED_WITHIN: Duration = Duration::from_secs(6);
 /// At this pace, even a tiny mailbox drops nothing.
