@@ -221,6 +221,7 @@ fn lines_that_contradict_others_are_refused() {
         json!({"type": "message", "topic": "c/d", "time_ms": 1, "payload": "x".repeat(3000)})
             .to_string(),
         r#"{"type":"rule","filter":"+","for_s":3153600000,"edit_within_s":2}"#.into(),
+        message(r#""time_ms":1,"qos":0"#),
     ];
     let expected = [
         r#"in:2: duplicate id "1" in "a": see in:1"#,
@@ -229,7 +230,8 @@ fn lines_that_contradict_others_are_refused() {
         "in:5: duplicate membership: see in:4",
         r#"in:6: no history rule covers "b/c""#,
         "in:7: the budget would drop the oldest messages",
-        "in:10: duplicate rule with other limits: see in:9",
+        "in:10: no history rule keeps the QoS 0 messages",
+        "in:11: duplicate rule with other limits: see in:9",
     ];
     let found = problems(&lines);
     assert_eq!(found.len(), expected.len(), "{found:#?}");

@@ -93,7 +93,7 @@ fn each_bad_line_is_listed_with_its_cause() {
         (message(r#""time_ms":1,"time_ms":2"#), "repeated"),
         (message(r#""id":1.5"#), "a string or an integer"),
         (message(r#""sender":"a\u0000""#), "without U+0000"),
-        (message(r#""qos":0"#), "from 1 to 2"),
+        (message(r#""qos":0,"edits":1"#), "from 1 to 2"),
         (message(r#""edits":1,"deletes":1"#), "only one of"),
         (message(r#""payload":"","payload_base64":"""#), "not both"),
         (message(r#""payload":"\\"x\\"""#), "doubles backslashes"),

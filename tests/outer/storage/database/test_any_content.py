@@ -12,8 +12,9 @@ import packets
 from kit.api import path
 from kit.chats import ask, device
 from kit.cluster import CALM, Cluster, Node
+from report import wait_until
 from storage.database.reading import check_equal, parse_lines, restored
-from storage.database.test_round_trip import imported, without_ids
+from storage.database.test_round_trip import history, imported, without_ids
 
 pytestmark = pytest.mark.default
 
@@ -29,7 +30,9 @@ def test_a_dump_of_whatever_clients_have_stored_imports_unchanged(magpie, seed, 
     random = Random(seed)
     with Cluster(magpie, 1, CALM).with_chats() as cluster:
         (node,) = cluster.nodes
-        node.api.call("PUT", path("history-rules", "chat/+"), {"for_s": 3600, "edit_within_s": 3600})
+        node.api.call("PUT", path("history-rules", "chat/+"), {"for_s": 3600, "edit_within_s": 3600, "qos0": True})
+        node.api.call("POST", "/publish", {"topic": "chat/meter", "payload": "42", "qos": 0})
+        wait_until("the reading is stored", 30, lambda: node.api.messages("chat/meter")["messages"])
         for number, muted_until_ms in enumerate(MUTES):
             topic = f"chat/{number}"
             node.api.join([("ann", topic)])
@@ -37,7 +40,10 @@ def test_a_dump_of_whatever_clients_have_stored_imports_unchanged(magpie, seed, 
             answer = ask(device(node, "ann"), topic, muted_until_ms=muted_until_ms)
             assert "error" not in answer, answer
         first = node.ctl("dump").stdout
-    assert sum(line["type"] == "message" for line in parse_lines(first)) >= 50
+        topics = ["chat/meter", *(f"chat/{number}" for number in range(len(MUTES)))]
+        stored = [[it["id"] for it in history(node, topic)] for topic in topics]
+    dumped = [[line["id"] for line in reversed(parse_lines(first)) if line.get("topic") == topic] for topic in topics]
+    assert dumped == stored and all(stored)
     (tmp_path / "dump.jsonl").write_text(first)
     imported(magpie, [tmp_path / "dump.jsonl"], tmp_path / "backup", 2)
     with restored(magpie, tmp_path / "backup", {}) as node:
