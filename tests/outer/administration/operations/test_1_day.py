@@ -29,6 +29,11 @@ def test_one_command_raises_a_limit_after_its_alarm_without_a_disconnect(rig: Ri
     wait_until("the limit raises its alarm", 30, has_alarm, every=0.3)
     rig.ctl("settings set cluster.sessions_max 10000")
     wait_until("the alarm ends", 30, lambda: not has_alarm(), every=0.3)
+
+    def shares() -> list[int]:
+        return [it["holds"]["sessions_max"] for it in rig.api("GET /status?nodes=all")["groups"] if it["holds"]]
+
+    wait_until("the partitions follow the setting", 30, lambda: sum(shares()) >= 10000, every=0.1)
     for number in range(50):
         connect(rig.shipped.port, f"beyond-{number}").close()
     assert rig.devices.disconnects == []

@@ -1,5 +1,6 @@
 """Commands while a node is out of the load balancer: drained, frozen or dead."""
 
+import os
 import signal
 from operator import itemgetter
 
@@ -31,6 +32,8 @@ def test_a_drained_node_is_reached_and_undrain_never_reports_another(rig: Rig) -
 def test_a_frozen_node_is_named_and_its_clients_are_not_reported_as_absent(rig: Rig) -> None:
     client = rig.clients()["node4"][0]
     rig.nodes[3].signal(signal.SIGSTOP)
+    # On a busy machine, some threads keep running for a moment after the signal.
+    os.waitid(os.P_PID, rig.nodes[3].process.pid, os.WSTOPPED)
     # The load balancer needs some seconds to notice, and these must precede the cluster's verdict.
     port = rig.nodes[1].http
     assert "node4 does not answer" in rig.api(f"GET /clients/{client}?nodes=all", status=503, port=port)["error"]
