@@ -117,7 +117,9 @@ def test_a_browser_signs_in_with_a_password_that_the_port_of_the_devices_refuses
         terminals.type(blocks(GUIDE, "sh", "Store the readings")[2].splitlines()[-1])
         page.see("meters/meter-18/power")
         assert page.lines("td") == ["meters/meter-18/power", "7"]
-    terminals.type("magpie sub -p 8883 --cafile ca.pem -u anna -P correct-horse -t 'meters/#' -E && exit 1 || true")
+    answer = terminals.type("magpie sub -p 8883 --cafile ca.pem -u anna -P correct-horse -t 'meters/#' -E", code=None)
+    assert "certificate" in answer.lower(), answer
+    dev.await_output("the client sent no certificate")
     assert not terminals.is_accepted(8883, "meter-18", client="meter-19"), "a meter has used another client id"
 
 
