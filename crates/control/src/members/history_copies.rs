@@ -58,7 +58,8 @@ impl Members {
         }
     }
 
-    /// Whether another member has yet to report a complete copy of a partition's history. One that has never answered, or runs a release before 0.7.0, has not.
+    /// Whether another member has yet to report a complete copy of a partition's history. A member that has never answered, or runs a release before
+    /// 0.7.0, counts as complete.
     pub(crate) fn lacks_history(&self, node: NodeId, partition: PartitionId) -> bool {
         let is_incomplete = |all: &Holes| all.get(&partition).is_none_or(|it| !it.is_empty());
         self.peers.holes(node, Duration::MAX, is_incomplete) == Some(true)
