@@ -55,11 +55,16 @@ impl Import {
         let rules = Vec::from_iter(history.rules.iter_mut().map(|it| it.settle(&findings)));
         let max_packet_size = history.message_bytes_max as u64;
 
-        let control = new_control(header.cluster, self.settings, &history.rules);
+        let mut control = new_control(header.cluster, self.settings, &history.rules);
+        let first_rules = control.history().clone();
+        for change in history.rules.iter().filter_map(Rule::correction) {
+            control.apply(index, &ControlCommand::History(change).encode());
+        }
         let output = Output {
             // The last passes still run, so that one attempt lists all problems.
             destination: destination.as_ref().filter(|_| !findings.has_problems()),
             header: &header,
+            first_rules: &first_rules,
             index,
         };
         let written = thread::scope(|scope| {

@@ -10,7 +10,7 @@ use magpie_backup::{Group, Header, Name, Section, Writer, preamble};
 use magpie_platform::disk::sync_on_any_volume;
 use magpie_state::control::ControlState;
 use magpie_state::partition::{HistoryCommand, PartitionCommand, PartitionState};
-use magpie_state::{PartitionId, Row, RowValue, StateMachine as _};
+use magpie_state::{HistoryRules, PartitionId, Row, RowValue, StateMachine as _};
 
 use crate::Error;
 use crate::rules::FLOOR;
@@ -31,6 +31,8 @@ pub(crate) struct Output<'a> {
     /// `None` discards all that is written.
     pub(crate) destination: Option<&'a Destination>,
     pub(crate) header: &'a Header,
+    /// The rules that are in force for the imported messages.
+    pub(crate) first_rules: &'a HistoryRules,
     /// The log index at which all groups end.
     pub(crate) index: u64,
 }
@@ -97,8 +99,10 @@ impl Output<'_> {
         control: &ControlState,
     ) -> io::Result<()> {
         let mut state = PartitionState::default();
-        let rules = PartitionCommand::History(HistoryCommand::Rules(control.history().clone()));
-        state.apply(FLOOR, &rules.encode());
+        for (index, rules) in [(FLOOR, self.first_rules), (self.index, control.history())] {
+            let rules = PartitionCommand::History(HistoryCommand::Rules(rules.clone()));
+            state.apply(index, &rules.encode());
+        }
         // Push events begin above the trimmed index, so the imported messages cause none.
         let trim = PartitionCommand::Trim {
             upto: self.index,

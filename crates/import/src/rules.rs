@@ -37,6 +37,8 @@ pub(crate) struct Rule {
     messages: u64,
     /// Whether it keeps a message that is not from a dump.
     has_own_messages: bool,
+    /// Whether it lacks the option `qos0`, but keeps the QoS 0 messages of the input.
+    had_qos0: bool,
 }
 
 #[derive(Clone, Default)]
@@ -77,14 +79,31 @@ impl Rules {
             series: vec![Series::default(); partitions.into()],
             messages: 0,
             has_own_messages: false,
+            had_qos0: false,
         };
         self.0.into_values().map(begin).collect()
     }
 }
 
+/// Finds a rule for a dumped QoS 0 message. Its rule may have lost the option `qos0` before the
+/// dump. The dump does not say which rule that was, so the longest one keeps the message.
+pub(crate) fn admit_qos0(rules: &mut [Rule], topic: &str) {
+    if rules.iter().any(|it| it.covers(topic, true)) {
+        return;
+    }
+    let matching = rules.iter_mut().filter(|it| it.covers(topic, false));
+    if let Some(rule) = matching.max_by_key(|it| it.limits.retention_s) {
+        rule.had_qos0 = true;
+    }
+}
+
 impl Rule {
     pub(crate) fn covers(&self, topic: &str, is_qos0: bool) -> bool {
-        (self.limits.stores_qos0 || !is_qos0) && self.limits.filter.matches_text(topic)
+        (self.takes_qos0() || !is_qos0) && self.limits.filter.matches_text(topic)
+    }
+
+    const fn takes_qos0(&self) -> bool {
+        self.limits.stores_qos0 || self.had_qos0
     }
 
     pub(crate) fn warn_if_direct(&self, direct_filters: &[String], findings: &Findings) {
@@ -180,7 +199,16 @@ impl Rule {
     /// The command that creates it. It is backdated, or readers of old messages would get a gap.
     pub(crate) fn creation(&self) -> HistoryChange {
         let created_ms = self.now_ms.saturating_sub(self.limits.retention_s * 1000);
-        self.limits.to_change(created_ms.max(1))
+        let limits = HistoryRule {
+            stores_qos0: self.takes_qos0(),
+            ..self.limits.clone()
+        };
+        limits.to_change(created_ms.max(1))
+    }
+
+    /// The command that follows the imported messages, if they needed another option `qos0`.
+    pub(crate) fn correction(&self) -> Option<HistoryChange> {
+        self.had_qos0.then(|| self.limits.to_change(self.now_ms))
     }
 
     fn budget(&self, bytes_needed: u64) -> u64 {

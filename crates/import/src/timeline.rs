@@ -18,7 +18,7 @@ use crate::history::History;
 use crate::members::{Evidence, Members};
 use crate::record::{Draft, IdKind, put_id, take_id};
 use crate::references::{ORDINAL, References};
-use crate::rules::FLOOR;
+use crate::rules::{FLOOR, Rule, admit_qos0};
 use crate::sorter::Sorter;
 
 /// Takes the place of an origin, and precedes all of them.
@@ -79,7 +79,7 @@ impl Timeline {
         members: &mut Members,
         findings: &Findings,
     ) -> io::Result<u64> {
-        add_dumped(self.dumped, &mut self.by_time)?;
+        add_dumped(self.dumped, &mut self.by_time, &mut history.rules)?;
         let mut records = self.by_time.finish()?;
         // The first index is for the missing messages that precede all others.
         let mut index = FLOOR + 1;
@@ -105,13 +105,16 @@ impl Timeline {
 }
 
 /// Keeps each dumped topic in the order of its ids, although its times come from several clocks.
-fn add_dumped(dumped: Sorter, by_time: &mut Sorter) -> io::Result<()> {
+fn add_dumped(dumped: Sorter, by_time: &mut Sorter, rules: &mut [Rule]) -> io::Result<()> {
     let mut records = dumped.finish()?;
     let mut last_topic = String::new();
     let mut last: Option<(IdKind, Key)> = None;
     while let Some(mut record) = records.peek() {
         let (topic, id) = take_id(&mut record);
         let draft = Draft::read(record);
+        if draft.archived().is_qos0() {
+            admit_qos0(rules, topic);
+        }
         let kind = IdKind::of(id);
         let mut key = Key::of(&draft);
         if let Some((_, before)) = last.filter(|it| it.0 == kind && last_topic == topic)

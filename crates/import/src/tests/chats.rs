@@ -209,6 +209,25 @@ fn overlapping_rules_each_keep_a_copy() {
 }
 
 #[test]
+fn a_dump_keeps_the_qos_0_messages_of_a_rule_that_has_lost_the_option() {
+    let reading = r#""id":"0000000000010000abcd","qos":0,"retain":false,"time_ms":1"#;
+    let short_rule = r#"{"type":"rule","filter":"a","for_s":60}"#;
+    let imported = import(&[message(reading), short_rule.into()]).unwrap();
+    let [reading] = &imported.messages[..] else {
+        panic!("{:?}", imported.messages);
+    };
+    let index = reading.position.index();
+    for state in &imported.states {
+        let history = state.history();
+        for (rule, _) in history.rules() {
+            let periods = history.qos0_of(rule);
+            assert_eq!(periods.contains(index), rule.filter.as_str() == "+");
+            assert!(!rule.stores_qos0 && !periods.contains(index + 1));
+        }
+    }
+}
+
+#[test]
 fn lines_that_contradict_others_are_refused() {
     let lines = [
         message(r#""id":1,"time_ms":2"#),
