@@ -9,7 +9,6 @@ use clap::Args;
 use hdrhistogram::Histogram;
 use magpie_terminal::Interrupt;
 use serde::Serialize;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::sleep_until;
 

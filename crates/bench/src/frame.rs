@@ -5,7 +5,8 @@
 
 use bytes::BytesMut;
 use magpie_codec::{
-    Message, PacketId, PacketType, ProtocolVersion, PublishHeader, QoS, TopicName, encode_publish,
+    Message, MessageProperties, PacketId, PacketType, ProtocolVersion, PublishHeader, QoS, Text,
+    TopicName, encode_publish,
 };
 
 use super::stamp::Stamp;
@@ -29,6 +30,7 @@ impl PublishFrames {
         topic: TopicName,
         qos: QoS,
         payload_bytes: usize,
+        user_properties: u8,
         window: usize,
     ) -> anyhow::Result<Self> {
         let packet_id = (qos != QoS::AtMostOnce).then_some(PacketId::MIN);
@@ -38,19 +40,27 @@ impl PublishFrames {
             ..PublishHeader::default()
         };
         let payload = vec![b'.'; payload_bytes.max(Stamp::BYTES)].into();
+        let topic_bytes = topic.as_str().len();
+        let property = (
+            Text::from_static("trace-id"),
+            Text::from_static("0af7651916cd43dd"),
+        );
+        let properties = MessageProperties {
+            user_properties: vec![property; user_properties.into()],
+            ..MessageProperties::default()
+        };
         let message = Message {
             topic,
             payload,
-            properties: None,
+            properties: Some(Box::new(properties)),
             stamp: None,
             sender: None,
         };
         let mut frame = BytesMut::new();
         encode_publish(version, &header, &message, &mut frame)?;
         let payload_at = frame.len() - message.payload.len();
-        // Between identifier and payload there is an empty property block, where the version has properties.
-        let packet_id_at =
-            packet_id.map(|_| payload_at - usize::from(version.has_properties()) - 2);
+        let (_, length_bytes) = variable_int(&frame[1..])?.ok_or(Malformed)?;
+        let packet_id_at = packet_id.map(|_| 1 + length_bytes + 2 + topic_bytes);
         let slots = (ROW_BYTES / frame.len()).clamp(1, window.max(1));
         Ok(Self {
             bytes: frame.repeat(slots),
@@ -222,7 +232,7 @@ fn variable_int(bytes: &[u8]) -> Result<Option<(usize, usize)>, Malformed> {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use magpie_codec::{Ack, Decoder, Limits, MessageProperties, Packet, ReasonCode, Text, encode};
+    use magpie_codec::{Ack, Decoder, Limits, Packet, ReasonCode, encode};
 
     use super::*;
 
@@ -247,7 +257,7 @@ mod tests {
         for version in VERSIONS {
             for qos in QOS {
                 let topic = TopicName::from_static("bench/1");
-                let mut frames = PublishFrames::new(version, topic.clone(), qos, 64, 3).unwrap();
+                let mut frames = PublishFrames::new(version, topic.clone(), qos, 64, 5, 3).unwrap();
                 assert_eq!(frames.slots(), 3);
                 for (slot, packet_id) in [1, 0x1234, u16::MAX].into_iter().enumerate() {
                     frames.patch(slot, packet_id, stamp(slot as u64));
@@ -260,6 +270,9 @@ mod tests {
                     };
                     assert_eq!(publish.topic, Some(topic.clone()));
                     assert_eq!(publish.qos, qos);
+                    let properties = publish.properties.as_ref();
+                    let count = properties.map(|it| it.user_properties.len());
+                    assert_eq!(count, version.has_properties().then_some(5));
                     let expected = PacketId::new(packet_id).filter(|_| qos != QoS::AtMostOnce);
                     assert_eq!(publish.packet_id, expected);
                     assert_eq!(publish.payload.len(), 64);
@@ -273,8 +286,15 @@ mod tests {
     #[test]
     fn a_large_payload_leaves_few_frames() {
         let topic = TopicName::from_static("t");
-        let frames =
-            PublishFrames::new(ProtocolVersion::V5, topic, QoS::AtLeastOnce, 250_000, 100).unwrap();
+        let frames = PublishFrames::new(
+            ProtocolVersion::V5,
+            topic,
+            QoS::AtLeastOnce,
+            250_000,
+            0,
+            100,
+        )
+        .unwrap();
         assert_eq!(frames.slots(), 1);
     }
 

@@ -28,6 +28,7 @@ mod scenario;
 mod sequence;
 mod stamp;
 mod storm;
+mod stream;
 mod subscribe;
 mod subscriber;
 mod target;

@@ -70,6 +70,9 @@ impl Load {
         target_args: &TargetArgs,
         interrupt: &Interrupt,
     ) -> anyhow::Result<LoadReport> {
+        if args.user_properties > 0 && !target.version().has_properties() {
+            bail!("--user-properties needs MQTT 5: add -V 5");
+        }
         let outcome = self.measure(target, args, target_args, interrupt).await;
         if args.durable {
             let listeners = self.subscribers.iter().enumerate();
@@ -209,7 +212,14 @@ impl Run {
                 read: ReadBuf::new(&established.read),
                 version,
                 qos: args.qos,
-                frames: PublishFrames::new(version, topic, args.qos, payload_bytes, window.into())?,
+                frames: PublishFrames::new(
+                    version,
+                    topic,
+                    args.qos,
+                    payload_bytes,
+                    args.user_properties,
+                    window.into(),
+                )?,
                 window: window.into(),
                 pace: args
                     .rate

@@ -14,9 +14,12 @@ pub(crate) struct LoadArgs {
     /// QoS of messages and subscriptions
     #[arg(short = 'q', long, default_value = "0", value_parser = parse_qos)]
     pub(super) qos: QoS,
-    /// Payload size in bytes, at least 20
-    #[arg(long, default_value_t = 64, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(20..))]
+    /// Payload size in bytes, at least 16
+    #[arg(long, default_value_t = 64, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(16..))]
     pub(super) size: u32,
+    /// Number of user properties in each message; needs -V 5
+    #[arg(long, default_value_t = 0, value_name = "COUNT")]
+    pub(super) user_properties: u8,
     /// Maximum number of messages in flight per publisher: unacknowledged and, without --rate, undelivered
     #[arg(long, default_value_t = 100, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
     pub(super) window: u16,

@@ -12,7 +12,6 @@ use magpie_client_tools::parse_qos;
 use magpie_codec::{PacketType, QoS, TopicName};
 use magpie_terminal::Interrupt;
 use serde::Serialize;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 
 use super::frame::{Incoming, PublishFrames, next_frame, put_ack};
@@ -40,8 +39,8 @@ pub(crate) struct OfflineArgs {
     /// QoS of messages and subscriptions, 1 or 2
     #[arg(short = 'q', long, default_value = "1", value_parser = parse_qos)]
     qos: QoS,
-    /// Payload size in bytes, at least 20
-    #[arg(long, default_value_t = 64, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(20..))]
+    /// Payload size in bytes, at least 16
+    #[arg(long, default_value_t = 64, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(16..))]
     size: u32,
     /// Maximum number of unacknowledged messages per publisher
     #[arg(long, default_value_t = 100, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
@@ -245,6 +244,7 @@ impl OfflineArgs {
                 topic,
                 self.qos,
                 self.size as usize,
+                0,
                 self.window.into(),
             )?;
             let (messages, window) = (self.messages, self.window);

@@ -1,7 +1,6 @@
 //! A publisher's task: as many messages as window and pace allow, in as few writes as possible.
 
 use std::convert::Infallible;
-use std::io::IoSlice;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,8 +8,6 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use magpie_codec::{PacketType, ProtocolVersion, QoS, ReasonCode};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until};
 
 use super::flow::{Board, Flow};
@@ -18,11 +15,12 @@ use super::frame::{Incoming, PublishFrames, next_frame, put_ack};
 use super::pace::Pace;
 use super::read_buf::ReadBuf;
 use super::stamp::Stamp;
+use super::stream::Stream;
 
 /// One publisher, connected.
 pub(super) struct Publisher {
     pub(super) id: u32,
-    pub(super) stream: TcpStream,
+    pub(super) stream: Stream,
     pub(super) read: ReadBuf,
     pub(super) version: ProtocolVersion,
     pub(super) qos: QoS,
@@ -72,12 +70,8 @@ impl Publisher {
             let count = usize::try_from(room.min(due)).unwrap_or(usize::MAX);
             let count = self.patch(&mut progress, count.min(self.frames.slots()), now_ns);
             if count > 0 || !progress.answers.is_empty() {
-                write_both(
-                    &mut self.stream,
-                    &progress.answers,
-                    self.frames.first(count),
-                )
-                .await?;
+                let frames = self.frames.first(count);
+                self.stream.write_both(&progress.answers, frames).await?;
                 progress.answers.clear();
                 self.flow.sent.store(progress.sent, Ordering::Relaxed);
                 if count == self.frames.slots() {
@@ -256,20 +250,4 @@ pub(super) fn disconnect_sentence(reason: u8) -> String {
     let words =
         ReasonCode::from_u8(reason).map_or("unknown reason", magpie_client::reason_in_words);
     format!("the server ended the connection: {words}")
-}
-
-/// Writes both, with one call of the system if the socket takes them.
-async fn write_both(stream: &mut TcpStream, first: &[u8], second: &[u8]) -> std::io::Result<()> {
-    let mut written = 0;
-    if !first.is_empty() && !second.is_empty() {
-        written = stream
-            .write_vectored(&[IoSlice::new(first), IoSlice::new(second)])
-            .await?;
-    }
-    if let Some(rest) = first.get(written..) {
-        stream.write_all(rest).await?;
-    }
-    stream
-        .write_all(&second[written.saturating_sub(first.len())..])
-        .await
 }

@@ -326,6 +326,7 @@ mod tests {
         let args = LoadArgs {
             qos,
             size: 64,
+            user_properties: 0,
             window: 100,
             rate: None,
             duration: Duration::from_secs(2),

@@ -4,8 +4,9 @@
 /// The publisher, sequence number and send time of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stamp {
+    /// It is below 2^24.
     pub(super) publisher: u32,
-    /// Counted from 0 per publisher.
+    /// Counted from 0 per publisher. It is below 2^40.
     pub(super) seq: u64,
     /// Nanoseconds of the bench's own clock.
     pub(super) sent_ns: u64,
@@ -13,23 +14,24 @@ pub(super) struct Stamp {
 
 impl Stamp {
     /// The smallest payload.
-    pub(super) const BYTES: usize = 20;
+    pub(super) const BYTES: usize = 16;
+    const SEQ_BITS: u32 = 40;
 
     /// Writes the stamp to the front of a payload of at least [`Self::BYTES`].
     pub(super) fn write(self, payload: &mut [u8]) {
-        payload[..4].copy_from_slice(&self.publisher.to_le_bytes());
-        payload[4..12].copy_from_slice(&self.seq.to_le_bytes());
-        payload[12..20].copy_from_slice(&self.sent_ns.to_le_bytes());
+        let id = u64::from(self.publisher) << Self::SEQ_BITS | self.seq;
+        payload[..8].copy_from_slice(&id.to_le_bytes());
+        payload[8..16].copy_from_slice(&self.sent_ns.to_le_bytes());
     }
 
     /// Reads what [`write`](Self::write) wrote; `None` from a payload that is too short.
     pub(super) fn read(payload: &[u8]) -> Option<Self> {
-        let (publisher, rest) = payload.split_first_chunk()?;
-        let (seq, rest) = rest.split_first_chunk()?;
+        let (id, rest) = payload.split_first_chunk()?;
+        let id = u64::from_le_bytes(*id);
         let (sent_ns, _) = rest.split_first_chunk()?;
         Some(Self {
-            publisher: u32::from_le_bytes(*publisher),
-            seq: u64::from_le_bytes(*seq),
+            publisher: (id >> Self::SEQ_BITS) as u32,
+            seq: id & ((1 << Self::SEQ_BITS) - 1),
             sent_ns: u64::from_le_bytes(*sent_ns),
         })
     }
@@ -42,8 +44,8 @@ mod tests {
     #[test]
     fn a_stamp_survives_its_payload() {
         let stamp = Stamp {
-            publisher: 7,
-            seq: u64::MAX - 1,
+            publisher: (1 << 24) - 2,
+            seq: (1 << 40) - 2,
             sent_ns: 1 << 40,
         };
         let mut payload = [0xff; 64];

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
-use magpie_client::{Client, Error, Options, Tls, Trust};
+use magpie_client::{Client, Error, Options, Tls};
 use magpie_codec::{QoS, SubscriptionOptions, Text, TopicFilter, TopicName, Will};
 use magpie_terminal::Interrupt;
 use parking_lot::Mutex;
@@ -91,15 +91,11 @@ impl StormArgs {
     /// # Errors
     /// If the CA file or the user name is unusable. Failed connections are only counted.
     pub(super) async fn bench(&self, interrupt: &Interrupt) -> anyhow::Result<StormReport> {
-        let trust = |file: &PathBuf| {
-            let trust = Trust::Signed {
-                by: &[file],
-                or_by_trusted: false,
-                for_any_host: false,
-            };
-            Tls::new(trust, None).map_err(anyhow::Error::msg)
-        };
-        let tls = self.cafile.as_ref().map(trust).transpose()?;
+        let tls = self
+            .cafile
+            .as_deref()
+            .map(super::target::trusting)
+            .transpose()?;
         let start = Instant::now();
         let report = Arc::new(Mutex::new(StormReport {
             scenario: "storm",

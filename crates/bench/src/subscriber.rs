@@ -7,8 +7,6 @@ use std::sync::atomic::Ordering;
 
 use anyhow::{Context, bail};
 use magpie_codec::{PacketType, ProtocolVersion};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use super::flow::{Board, Flow};
@@ -17,11 +15,12 @@ use super::publisher::disconnect_sentence;
 use super::read_buf::ReadBuf;
 use super::sequence::Sequence;
 use super::stamp::Stamp;
+use super::stream::Stream;
 
 /// One subscriber, connected and subscribed.
 pub(super) struct Subscriber {
     pub(super) id: usize,
-    pub(super) stream: TcpStream,
+    pub(super) stream: Stream,
     pub(super) read: ReadBuf,
     pub(super) version: ProtocolVersion,
     /// The publishers that it hears.

@@ -1,6 +1,7 @@
 //! The servers under load, and how a bench's connections get there.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -8,16 +9,16 @@ use anyhow::{Context, bail};
 use bytes::BytesMut;
 use clap::Args;
 use futures::StreamExt as _;
-use magpie_client::reason_in_words;
+use magpie_client::{Options, Tls, Trust, add_transport, reason_in_words};
 use magpie_client_tools::{parse_version, password_hint};
 use magpie_codec::{
     Connect, ConnectProperties, Decoder, Limits, Packet, PacketId, ProtocolVersion, QoS, Subscribe,
     SubscriptionOptions, Text, TopicFilter, encode,
 };
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpSocket;
 
 use super::progress::show_progress;
+use super::stream::Stream;
 
 /// Which servers, and as whom.
 #[derive(Args, Clone, Debug)]
@@ -36,6 +37,12 @@ pub(crate) struct TargetArgs {
     /// Spread publishers over all servers, with each subscriber on the same server as its publisher
     #[arg(long)]
     local: bool,
+    /// Use TLS, and trust the CAs in this PEM file
+    #[arg(long, value_name = "FILE")]
+    cafile: Option<PathBuf>,
+    /// Use MQTT over WebSocket with the path /mqtt
+    #[arg(long)]
+    ws: bool,
     /// Protocol version: mqttv5 or 5, mqttv311 or 311, mqttv31 or 31
     #[arg(short = 'V', long, default_value = "mqttv311", value_name = "VERSION", value_parser = parse_version)]
     pub(super) protocol_version: ProtocolVersion,
@@ -62,6 +69,8 @@ pub(crate) struct TargetArgs {
 /// The servers with their names resolved.
 pub(super) struct Target {
     addresses: Vec<SocketAddr>,
+    /// For each address, the name, TLS and WebSocket settings of its handshakes.
+    transports: Vec<Options>,
     spread: Spread,
     version: ProtocolVersion,
     username: Option<Text>,
@@ -81,7 +90,7 @@ enum Spread {
 
 /// A connection after its handshake.
 pub(super) struct Established {
-    pub(super) stream: TcpStream,
+    pub(super) stream: Stream,
     /// The bytes that arrived after the last response.
     pub(super) read: BytesMut,
     /// The server's Receive Maximum.
@@ -110,16 +119,23 @@ const PORTS_PER_SOURCE: u32 = 20_000;
 
 impl Target {
     pub(super) async fn new(args: &TargetArgs) -> anyhow::Result<Self> {
+        let tls = args.cafile.as_deref().map(trusting).transpose()?;
         let mut addresses = Vec::new();
+        let mut transports = Vec::new();
         for host in &args.hosts {
             let mut found = tokio::net::lookup_host(host)
                 .await
                 .with_context(|| format!("cannot resolve {host}, which should be HOST:PORT"))?;
-            addresses.push(
-                found
-                    .next()
-                    .with_context(|| format!("{host} has no address"))?,
-            );
+            let address = found
+                .next()
+                .with_context(|| format!("{host} has no address"))?;
+            let name = host.rsplit_once(':').map_or(host.as_str(), |it| it.0);
+            addresses.push(address);
+            transports.push(Options {
+                tls: tls.clone(),
+                websocket_path: args.ws.then(|| "/mqtt".to_owned()),
+                ..Options::new(name.trim_matches(['[', ']']), address.port())
+            });
         }
         let spread = match (args.cross, args.local) {
             (true, _) => Spread::Cross,
@@ -132,6 +148,7 @@ impl Target {
         let run = run_id();
         Ok(Self {
             addresses,
+            transports,
             spread,
             version: args.protocol_version,
             username: args.username.as_deref().map(Text::try_from).transpose()?,
@@ -189,7 +206,7 @@ impl Target {
         lifetime: Lifetime,
     ) -> anyhow::Result<Established> {
         let address = self.addresses[host];
-        tokio::time::timeout(ANSWER_WAIT, self.handshake(address, name, lifetime))
+        tokio::time::timeout(ANSWER_WAIT, self.handshake(host, name, lifetime))
             .await
             .with_context(|| format!("{address} does not answer"))?
             .with_context(|| format!("cannot connect to {address}"))
@@ -197,7 +214,7 @@ impl Target {
 
     async fn handshake(
         &self,
-        address: SocketAddr,
+        host: usize,
         name: &str,
         lifetime: Lifetime,
     ) -> anyhow::Result<Established> {
@@ -208,7 +225,7 @@ impl Target {
                 ..ConnectProperties::default()
             })
         });
-        let mut stream = self.open(address).await?;
+        let mut stream = self.open(host).await?;
         let connect = Connect {
             version: self.version,
             is_bridge: false,
@@ -253,7 +270,8 @@ impl Target {
         }
     }
 
-    async fn open(&self, address: SocketAddr) -> anyhow::Result<TcpStream> {
+    async fn open(&self, host: usize) -> anyhow::Result<Stream> {
+        let address = self.addresses[host];
         let number = self.sockets.fetch_add(1, Ordering::Relaxed);
         let socket = if address.is_ipv4() {
             TcpSocket::new_v4()?
@@ -270,7 +288,9 @@ impl Target {
         }
         let stream = socket.connect(address).await?;
         stream.set_nodelay(true)?;
-        Ok(stream)
+        // A TLS handshake is large, and there is one future for each waiting connection.
+        let transport = Box::pin(add_transport(stream, &self.transports[host]));
+        Ok(Stream(transport.await?))
     }
 
     /// Ends the session under a name.
@@ -385,6 +405,16 @@ impl Target {
     }
 }
 
+/// The TLS settings of a client that trusts only the CAs in a file.
+pub(super) fn trusting(cafile: &Path) -> anyhow::Result<Tls> {
+    let trust = Trust::Signed {
+        by: &[cafile],
+        or_by_trusted: false,
+        for_any_host: false,
+    };
+    Tls::new(trust, None).map_err(anyhow::Error::msg)
+}
+
 /// A number that sets the client ids and topics of this run apart.
 pub(super) fn run_id() -> u32 {
     std::process::id()
@@ -395,7 +425,7 @@ pub(super) fn run_id() -> u32 {
 
 /// Reads the next packet.
 async fn receive(
-    stream: &mut TcpStream,
+    stream: &mut Stream,
     version: ProtocolVersion,
     read: &mut BytesMut,
 ) -> anyhow::Result<Packet> {

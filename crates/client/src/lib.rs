@@ -17,6 +17,7 @@ mod websocket;
 pub use client::{Client, Handle, Pending};
 pub use connection::Connection;
 pub use error::{Error, reason_in_words};
+pub use opening::{ByteStream, add_transport};
 pub use options::{Acknowledge, Options};
 pub use receiving::Incoming;
 pub use tls::{Tls, Trust};

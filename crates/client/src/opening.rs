@@ -9,32 +9,50 @@ use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
 use crate::websocket::WebSocket;
 use crate::{Connection, Options};
 
+/// The bytes of a network connection, whatever its transport. Writes must be flushed.
+pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
+
 /// Opens the connection that the options describe. It sends no MQTT packet.
 pub(crate) async fn open(options: &Options) -> io::Result<Connection> {
     if let Some(path) = &options.unix_socket {
-        return over(UnixStream::connect(path).await?, options).await;
+        let stream = add_websocket(UnixStream::connect(path).await?, options).await?;
+        return Ok(Connection::over(stream, options.version));
     }
     let stream = connect(options).await?;
     stream.set_nodelay(true)?;
-    match &options.tls {
-        Some(tls) => {
-            let is_web = options.websocket_path.is_some();
-            over(tls.handshake(&options.host, stream, is_web).await?, options).await
-        }
-        None if options.websocket_path.is_some() => over(stream, options).await,
-        None => Connection::tcp(stream, options.version),
+    if options.tls.is_none() && options.websocket_path.is_none() {
+        return Connection::tcp(stream, options.version);
     }
+    let stream = add_transport(stream, options).await?;
+    Ok(Connection::over(stream, options.version))
 }
 
-async fn over<S>(stream: S, options: &Options) -> io::Result<Connection>
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
+/// Performs the handshakes of TLS and WebSocket on a socket, as far as the options ask for them.
+///
+/// # Errors
+/// An I/O error, or the reason why a handshake has failed.
+pub async fn add_transport(
+    stream: TcpStream,
+    options: &Options,
+) -> io::Result<Box<dyn ByteStream>> {
+    let Some(tls) = &options.tls else {
+        return add_websocket(stream, options).await;
+    };
+    let is_web = options.websocket_path.is_some();
+    add_websocket(tls.handshake(&options.host, stream, is_web).await?, options).await
+}
+
+async fn add_websocket(
+    stream: impl ByteStream + 'static,
+    options: &Options,
+) -> io::Result<Box<dyn ByteStream>> {
     let Some(path) = &options.websocket_path else {
-        return Ok(Connection::over(stream, options.version));
+        return Ok(Box::new(stream));
     };
     let stream = WebSocket::upgrade(stream, &host_field(options), path).await?;
-    Ok(Connection::over(stream, options.version))
+    Ok(Box::new(stream))
 }
 
 /// Tries all addresses of the server, from the local address if there is one.

@@ -6,7 +6,8 @@ use magpie_tests::{Node, free_ports, run, scratch_dir};
 
 /// A certificate that is its own authority, and its key.
 fn certify(directory: &Path) {
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let names = ["localhost", "127.0.0.1"].map(str::to_owned);
+    let made = rcgen::generate_simple_self_signed(names).unwrap();
     std::fs::write(directory.join("node.pem"), made.cert.pem()).unwrap();
     std::fs::write(directory.join("node.key"), made.signing_key.serialize_pem()).unwrap();
 }
@@ -41,6 +42,28 @@ fn clients_come_over_tls_and_sighup_brings_a_new_certificate() {
     node.reload("the certificate from before stays");
     assert_eq!(publish(&["--cafile", &path("node.pem")]), 0);
     node.stop();
+}
+
+#[test]
+fn the_load_generator_speaks_tls_and_websocket() {
+    let mut node = Node::new(&[("tls_cert", "node.pem"), ("tls_key", "node.key")]);
+    certify(&node.path(""));
+    let cafile = format!("--cafile {}", node.path("node.pem").display());
+    let transports = [
+        (node.listen("mqtts_listen"), cafile.clone()),
+        (node.listen("ws_listen"), "--ws".to_owned()),
+        (node.listen("wss_listen"), format!("--ws {cafile}")),
+    ];
+    node.start();
+    let load = "pubsub -q 2 -V 5 --user-properties 9 --pairs 1 --size 100000 --window 2";
+    for (port, flags) in transports {
+        let times = "--warmup 0s --duration 200ms";
+        let line = format!("bench {load} {times} --json --hosts 127.0.0.1:{port} {flags}");
+        let (code, out, error) = run(&Vec::from_iter(line.split(' ')));
+        assert_eq!(code, 0, "{line}: {out}{error}");
+        let report: serde_json::Value = serde_json::from_str(&out).unwrap();
+        assert!(report["totals"]["sent"].as_u64().unwrap() > 0, "{out}");
+    }
 }
 
 #[test]
