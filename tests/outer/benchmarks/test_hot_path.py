@@ -39,6 +39,11 @@ LOADS = {
     "qos2-lasting": Load(1, "pubsub -q 2 --durable"),
     "fanout": Load(1, "fanout -q 0"),
     "shared": Load(1, "fanin -q 0 --publishers 100 --subscribers 4 --shared"),
+    "qos1-shared": Load(1, "fanin -q 1 --publishers 100 --subscribers 4 --shared"),
+    "qos1-1k": Load(1, "pubsub -q 1 --size 1024"),
+    "qos0-64k": Load(1, "pubsub -q 0 --size 65536 --window 8"),
+    "qos1-64k": Load(1, "pubsub -q 1 --size 65536 --window 8"),
+    "qos1-64k-across": Load(3, "pubsub -q 1 --cross --size 65536 --window 8"),
     "qos0-across": Load(3, "pubsub -q 0 --cross"),
     "qos1-across": Load(3, "pubsub -q 1 --cross --durable"),
     # Long enough for flushes and merges.
@@ -57,7 +62,7 @@ def test_hot_path(binaries, parameter):
         load = replace(LOADS[name], seconds=seconds or LOADS[name].seconds)
         columns = [(binaries[0], replace(load, feature=""))] * bool(load.feature) + [(binary, load) for binary in binaries]
         rounds = [one_round(number, columns) for number in range(count)]
-        print(f"{name:13}" + "".join(summary(rounds, column) for column in range(len(columns))))
+        print(f"{name:16}" + "".join(summary(rounds, column) for column in range(len(columns))))
 
 
 def one_round(number: int, columns: list[tuple[Path, Load]]) -> list[float]:

@@ -1,6 +1,7 @@
 """Starts the brokers that are measured: ours, Mosquitto, FlashMQ and NATS."""
 
 import contextlib
+import getpass
 import re
 import shutil
 import subprocess
@@ -12,47 +13,25 @@ from pathlib import Path
 
 import packets
 from benchmarks.rig import started
+from doors import Door, make_certificate
 from kit import programs
 from kit.cluster import Cluster, cpu_s, free_ports
 from kit.mqtt.blocking import Client
 from report import Failure, wait_until
 
-RELEASE, PGO = "MagpieMQ", "With PGO"
-MOSQUITTO_SETTINGS = """
-listener {port} 127.0.0.1
-allow_anonymous true
-connection_messages false
-max_queued_messages 0
-max_inflight_messages 100
-set_tcp_nodelay true
-"""
-FLASHMQ_SETTINGS = """
-allow_anonymous true
-log_level error
-max_qos_msg_pending_per_client 65535
-max_qos_bytes_pending_per_client 1073741824
-client_max_write_buffer_size 16777216
-listen {{
-    protocol mqtt
-    inet_protocol ip4
-    inet4_bind_address 127.0.0.1
-    port {port}
-    tcp_nodelay true
-}}
-"""
-NATS_SETTINGS = """
-server_name: node{number}
-listen: 127.0.0.1:{own}
-jetstream {{ store_dir: "{home}/{number}" }}
-mqtt {{ listen: 127.0.0.1:{port} }}
-"""
+RELEASE, PGO, BASELINE = "MagpieMQ", "With PGO", "Baseline"
 NATS_CLUSTER = "cluster {{ name: bench, listen: 127.0.0.1:{port}, routes: [{routes}] }}"
 
 
 @dataclass(frozen=True)
 class Running:
-    ports: list[int]
+    ports: list[Door]
     pids: list[int]
+
+    def bench_flags(self) -> list[str]:
+        door = self.ports[0]
+        flags = ["--hosts", ",".join(f"127.0.0.1:{int(port)}" for port in self.ports), "--pid", ",".join(map(str, self.pids))]
+        return flags + ["--ws"] * door.is_websocket + ["--cafile", str(door.ca)] * door.is_tls
 
     def cpu_s(self) -> float:
         return sum(map(cpu_s, self.pids))
@@ -64,16 +43,22 @@ class Broker:
     program: Path
     version: str
     nodes_max: int
+    # Takes the number of nodes and the transport, and for our builds the flags of the nodes.
     start: Callable[..., contextlib.AbstractContextManager[Running]]
 
+    @property
+    def is_ours(self) -> bool:
+        return self.name in (RELEASE, PGO, BASELINE)
 
-def installed(magpie: Path, optimized: Path | None) -> list[Broker]:
+
+def installed(magpie: Path, optimized: Path | None = None, baseline: Path | None = None) -> list[Broker]:
     """Our builds come first."""
-    brokers = [Broker(name, path, version_of(path, "--version"), 8, partial(ours, path)) for name, path in ((RELEASE, magpie), (PGO, optimized)) if path]
+    builds = {RELEASE: magpie, BASELINE: baseline, PGO: optimized}
+    brokers = [Broker(name, path, version_of(path, "--version"), 8, partial(ours, path)) for name, path in builds.items() if path]
     for name, program, flag, nodes_max, start in (
-        ("Mosquitto", "mosquitto", "-h", 1, partial(single, MOSQUITTO_SETTINGS)),
-        ("FlashMQ", "flashmq", "--version", 1, partial(single, FLASHMQ_SETTINGS)),
-        ("NATS", "nats-server", "--version", 3, nats),
+        ("Mosquitto", "mosquitto", "-h", 1, partial(peers, mosquitto_settings)),
+        ("FlashMQ", "flashmq", "--version", 1, partial(peers, flashmq_settings)),
+        ("NATS", "nats-server", "--version", 3, partial(peers, nats_settings)),
     ):
         if path := shutil.which(program) or shutil.which(program, path="/usr/sbin"):
             brokers.append(Broker(name, Path(path), version_of(path, flag), nodes_max, partial(start, path)))
@@ -86,41 +71,23 @@ def version_of(program: Path | str, flag: str) -> str:
 
 
 @contextlib.contextmanager
-def ours(magpie: Path, nodes: int, *flags: str) -> Iterator[Running]:
-    with started(Cluster(magpie, nodes, flags=("--direct-filters", "direct/#", *flags))) as cluster:
-        yield Running([node.mqtt for node in cluster.nodes], [node.process.pid for node in cluster.nodes])
+def ours(magpie: Path, nodes: int, transport: str, *flags: str) -> Iterator[Running]:
+    cluster = Cluster(magpie, nodes, flags=("--direct-filters", "direct/#", *flags))
+    ports = [Door(node.mqtt) for node in cluster.nodes] if transport == "tcp" else cluster.listen(transport)
+    with started(cluster):
+        yield Running(ports, [node.process.pid for node in cluster.nodes])
 
 
 @contextlib.contextmanager
-def single(settings: str, program: str, _nodes: int) -> Iterator[Running]:
-    port = free_ports(1)
-    with peers(program, [port], lambda _home: [settings.format(port=port)]) as running:
-        yield running
-
-
-@contextlib.contextmanager
-def nats(program: str, nodes: int) -> Iterator[Running]:
-    base = free_ports(3 * nodes)
-    routes = ", ".join(f"nats://127.0.0.1:{base + 2 * nodes + number}" for number in range(nodes))
-
-    def settings(home: str) -> list[str]:
-        return [
-            NATS_SETTINGS.format(number=number, home=home, port=base + number, own=base + nodes + number)
-            + NATS_CLUSTER.format(port=base + 2 * nodes + number, routes=routes) * (nodes > 1)
-            for number in range(nodes)
-        ]
-
-    with peers(program, list(range(base, base + nodes)), settings) as running:
-        yield running
-
-
-@contextlib.contextmanager
-def peers(program: str, ports: list[int], settings: Callable[[str], list[str]]) -> Iterator[Running]:
+def peers(settings: Callable[[Path, list[Door]], list[str]], program: str, nodes: int, transport: str) -> Iterator[Running]:
     """Runs one process for each configuration file, and waits until all accept a client."""
-    with tempfile.TemporaryDirectory(prefix="benchmarks-") as home, contextlib.ExitStack() as ends:
+    with tempfile.TemporaryDirectory(prefix="benchmarks-") as directory, contextlib.ExitStack() as ends:
+        home = Path(directory)
+        ca = make_certificate(home)
+        ports = [Door(free_ports(1), transport, ca) for _ in range(nodes)]
         pids = []
-        for number, text in enumerate(settings(home)):
-            file = Path(home) / f"{number}.conf"
+        for number, text in enumerate(settings(home, ports)):
+            file = home / f"{number}.conf"
             file.write_text(text)
             process = ends.enter_context(subprocess.Popen([program, "-c", file], stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
             ends.callback(process.kill)
@@ -130,9 +97,69 @@ def peers(program: str, ports: list[int], settings: Callable[[str], list[str]]) 
         yield Running(ports, pids)
 
 
-def accepts(port: int) -> bool:
+def mosquitto_settings(home: Path, ports: list[Door]) -> list[str]:
+    (port,) = ports
+    tls = f"certfile {home}/server.pem\nkeyfile {home}/server.key"
+    return [f"""
+user {getpass.getuser()}
+allow_anonymous true
+connection_messages false
+max_queued_messages 0
+max_inflight_messages 100
+set_tcp_nodelay true
+listener {int(port)} 127.0.0.1
+socket_domain ipv4
+protocol {"websockets" if port.is_websocket else "mqtt"}
+{tls * port.is_tls}
+"""]
+
+
+def flashmq_settings(home: Path, ports: list[Door]) -> list[str]:
+    (port,) = ports
+    tls = f"fullchain {home}/server.pem\nprivkey {home}/server.key"
+    return [f"""
+allow_anonymous true
+log_level error
+max_qos_msg_pending_per_client 65535
+max_qos_bytes_pending_per_client 1073741824
+client_max_write_buffer_size 16777216
+listen {{
+    protocol {"websockets" if port.is_websocket else "mqtt"}
+    inet_protocol ip4
+    inet4_bind_address 127.0.0.1
+    port {int(port)}
+    tcp_nodelay true
+    {tls * port.is_tls}
+}}
+"""]
+
+
+def nats_settings(home: Path, ports: list[Door]) -> list[str]:
+    routes = [free_ports(1) for _ in ports]
+    urls = ", ".join(f"nats://127.0.0.1:{route}" for route in routes)
+    tls = f'tls {{ cert_file: "{home}/server.pem", key_file: "{home}/server.key" }}'
+
+    def of_node(number: int, port: Door) -> str:
+        listener = f"listen: 127.0.0.1:{int(port)}\n{tls * port.is_tls}"
+        if port.is_websocket:
+            listeners = f"mqtt {{ listen: 127.0.0.1:{free_ports(1)} }}\nwebsocket {{\nno_tls: {str(not port.is_tls).lower()}\n{listener}\n}}"
+        else:
+            listeners = f"mqtt {{\n{listener}\n}}"
+        return f"""
+server_name: node{number}
+listen: 127.0.0.1:{free_ports(1)}
+max_payload: 2MB
+jetstream {{ store_dir: "{home}/{number}" }}
+{listeners}
+{NATS_CLUSTER.format(port=routes[number], routes=urls) * (len(ports) > 1)}
+"""
+
+    return [of_node(number, port) for number, port in enumerate(ports)]
+
+
+def accepts(port: Door) -> bool:
     try:
-        Client(port, f"probe-{port}", 4).close()
+        Client(port, f"probe-{int(port)}", 4).close()
     except (OSError, Failure, packets.Closed):
         return False
     return True

@@ -66,7 +66,7 @@ def blocks(brokers: list[Broker], results: Results, method: str) -> dict[str, st
                     times = (f"{number(it[phase] / 1000)} ms" for phase in ("message", "connect", "member_list", "join"))
                     yield [PGO if broker.name == PGO else scenario.title, *times, f"{number(it['import'])} µs", f"{number(it['mib'])} MiB"]
 
-    summary = [scenarios.QOS0, scenarios.QOS1, scenarios.FANOUT, scenarios.QOS1_ACROSS, scenarios.PACED[1, 100]]
+    summary = [scenarios.QOS0, scenarios.QOS1, scenarios.FANOUT, scenarios.LARGE, scenarios.SHARED, scenarios.QOS1_ACROSS, scenarios.PACED[1, 100]]
     everyday = [scenarios.PACED[1, rate] for rate in (1000, 5000)]
     across = (scenarios.QOS0_ACROSS, scenarios.QOS1_ACROSS, scenarios.QOS2_ACROSS)
     connection_kib = ours(scenarios.HELD, "kib")

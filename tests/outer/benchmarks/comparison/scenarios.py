@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import packets
-from benchmarks.comparison.brokers import PGO, RELEASE, Broker, Running
+from benchmarks.comparison.brokers import BASELINE, PGO, RELEASE, Broker, Running
 from benchmarks.rig import MESSENGER_SETTLE_S, messenger_cluster, messenger_command, started
 from kit import programs
 from kit.mqtt.blocking import Client
@@ -53,17 +53,22 @@ class Scenario:
     read: Callable[[Any], Figures] = deliveries
     partitions: int = 8
     offline_sessions: int = 0
+    transport: str = "tcp"
+    settle_s: float = SETTLE_S
+
+    def takes(self, broker: Broker) -> bool:
+        return broker.name == BASELINE or (broker.name in self.brokers and broker.nodes_max >= self.nodes)
 
     def measure(self, broker: Broker, generator: Path, seconds: int) -> Figures | None:
         """Returns None if the broker has not kept the guarantees of the QoS, or has dropped a client."""
-        flags = ("--partitions", str(self.partitions)) if broker.name in BOTH_BUILDS else ()
-        with broker.start(self.nodes, *flags) as running:
+        flags = ("--partitions", str(self.partitions)) if broker.is_ours else ()
+        with broker.start(self.nodes, self.transport, *flags) as running:
             if not self.bench:
                 return self.measure_idle(running, seconds)
-            time.sleep(SETTLE_S)
-            hosts, pids = ",".join(f"127.0.0.1:{port}" for port in running.ports), ",".join(map(str, running.pids))
-            duration = ["--duration", f"{seconds}s"] if self.read is deliveries else []
-            return self.run(broker, [str(generator), "bench", *self.bench.split(), *duration, "--hosts", hosts, "--pid", pids, "--json"], seconds)
+            if broker.is_ours or self.nodes > 1:
+                time.sleep(self.settle_s)
+            duration = ["--warmup", "500ms", "--duration", f"{seconds}s"] if self.read is deliveries else []
+            return self.run(broker, [str(generator), "bench", *self.bench.split(), *duration, *running.bench_flags(), "--json"], seconds)
 
     def run(self, broker: Broker, command: list[str], seconds: int) -> Figures | None:
         ran = programs.run(command, seconds + 300, code=None)
@@ -101,6 +106,8 @@ MESSENGER = [
 QOS0 = Scenario("One node, QoS 0", 1, "pubsub -q 0")
 QOS1 = Scenario("One node, QoS 1", 1, "pubsub -q 1")
 FANOUT = Scenario("One node, fan-out to 500", 1, "fanout -q 0")
+LARGE = Scenario("One node, QoS 0, 64 KiB", 1, "pubsub -q 0 --size 65536 --window 8")
+SHARED = Scenario("One node, shared subscription, QoS 1", 1, "fanin -q 1 --publishers 100 --subscribers 4 --shared", BUT_NATS)
 QOS0_ACROSS = Scenario("Three nodes, QoS 0", 3, "pubsub -q 0 --cross")
 QOS1_ACROSS = Scenario("Three nodes, QoS 1, persistent sessions", 3, "pubsub -q 1 --cross --durable")
 QOS2_ACROSS = Scenario("Three nodes, QoS 2, persistent sessions", 3, "pubsub -q 2 --cross --durable", OURS)
@@ -111,9 +118,14 @@ SATURATED = [
     Scenario("One node, QoS 2, persistent sessions", 1, "pubsub -q 2 --durable", BUT_NATS),
     FANOUT,
     Scenario("One node, fan-in of 100", 1, "fanin -q 0 --publishers 100 --subscribers 1"),
-    Scenario("One node, shared subscription", 1, "fanin -q 0 --publishers 100 --subscribers 4 --shared", BUT_NATS),
+    Scenario("One node, shared subscription, QoS 0", 1, "fanin -q 0 --publishers 100 --subscribers 4 --shared", BUT_NATS),
+    SHARED,
+    Scenario("One node, QoS 1, 1 KiB", 1, "pubsub -q 1 --size 1024"),
+    LARGE,
+    Scenario("One node, QoS 1, 64 KiB", 1, "pubsub -q 1 --size 65536 --window 8"),
     QOS0_ACROSS,
     QOS1_ACROSS,
+    Scenario("Three nodes, QoS 1, 64 KiB", 3, "pubsub -q 1 --cross --size 65536 --window 8", OURS),
     QOS2_ACROSS,
 ]
 # By QoS and messages per second.

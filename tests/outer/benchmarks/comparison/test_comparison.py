@@ -1,4 +1,4 @@
-"""Runs every scenario, and then writes the pages."""
+"""Runs every scenario, and then writes the pages. A `--baseline` runs in every scenario, and its figures are only printed."""
 
 import importlib.util
 import statistics
@@ -18,20 +18,20 @@ def median(runs: list[Figures | None]) -> Figures | None:
     return {key: statistics.median(it[key] for it in good) for key in good[0]} if len(good) == len(runs) else None
 
 
-def test_comparison(magpie, parameter):
+def test_comparison(magpie, baseline, parameter):
     pgo = parameter("pgo", "")
     count = parameter("rounds", 3)
     seconds = parameter("seconds", 3)
     assert not pgo or Path(pgo).is_file(), f"{pgo} does not exist: build it with `deploy/pgo/build`"
     assert min(count, seconds) >= 1, "rounds and seconds must be at least 1"
     assert importlib.util.find_spec("matplotlib"), "the plot needs matplotlib"
-    installed = brokers.installed(magpie, Path(pgo).resolve() if pgo else None)
+    installed = brokers.installed(magpie, Path(pgo).resolve() if pgo else None, baseline)
     results: pages.Results = {}
     for scenario in SCENARIOS:
-        taking_part = [it for it in installed if it.name in scenario.brokers and it.nodes_max >= scenario.nodes]
+        taking_part = [it for it in installed if scenario.takes(it)]
         rounds = [[scenario.measure(it, magpie, seconds) for it in taking_part] for _ in range(count)]
         for broker, runs in zip(taking_part, zip(*rounds, strict=True), strict=True):
             figures = results[scenario, broker.name] = median(list(runs))
             print(f"{scenario.title}, {broker.name}: {', '.join(f'{key} {value:,.2f}' for key, value in figures.items()) if figures else 'failed'}")
         assert all(results.get((scenario, name), {}) is not None for name in BOTH_BUILDS), "no page was changed, because MagpieMQ failed"
-    pages.write(installed, results, f"medians of {count} alternating runs of {seconds} s")
+    pages.write([it for it in installed if it.name != brokers.BASELINE], results, f"medians of {count} alternating runs of {seconds} s")
