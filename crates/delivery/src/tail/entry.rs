@@ -64,6 +64,26 @@ pub(super) fn items(partition: PartitionId, entry: &Entry) -> Vec<LogMessage> {
     items
 }
 
+/// Like [`items`], for an unfiltered entry, but decodes only the messages at `positions`. These must
+/// be ascending, and in this entry.
+pub(super) fn items_at(
+    partition: PartitionId,
+    entry: &Entry,
+    positions: &[Position],
+    found: &mut Vec<LogMessage>,
+) {
+    let Ok(PartitionCommand::Append(append)) = PartitionCommand::decode(&entry.command) else {
+        return;
+    };
+    let at = |ordinal| Position::at(entry.index, ordinal);
+    let mut wanted = positions.iter().peekable();
+    let is_wanted =
+        |ordinal| wanted.next_if_eq(&&at(ordinal)).is_some() && !entry.refused.contains(ordinal);
+    for (ordinal, publish) in append.deliverable_where(is_wanted).take(positions.len()) {
+        found.push(LogMessage::new(partition, at(ordinal), publish));
+    }
+}
+
 /// Whether anything on a node may wait for a command. Only subscribers wait for messages that change no state, unless these come from an
 /// outbox, which has a [barrier](super::barrier).
 pub(super) fn is_awaited(command: &Bytes, has_subscriber: impl Fn(&TopicName) -> bool) -> bool {

@@ -194,7 +194,7 @@ impl Feed {
         replica: &Partition,
         positions: &[Position],
     ) -> Vec<LogMessage> {
-        let mut found = Vec::new();
+        let mut found = Vec::with_capacity(positions.len());
         let erasure = replica.with_state(|it| it.pending_erasures().newest());
         let mut rest = &positions[positions.partition_point(|it| *it < erasure)..];
         while let Some(first) = rest.first() {
@@ -208,12 +208,9 @@ impl Feed {
                     .binary_search_by_key(&first.index(), |it| it.index);
                 at.ok().map(|at| ring.entries[at].clone())
             };
-            let items = entry.map_or_else(Vec::new, |entry| entry::items(partition, &entry));
-            found.extend(
-                items
-                    .into_iter()
-                    .filter(|item| wanted.binary_search(&item.position).is_ok()),
-            );
+            if let Some(entry) = entry {
+                entry::items_at(partition, &entry, wanted, &mut found);
+            }
         }
         found
     }

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use magpie_codec::QoS;
+use magpie_codec::{MessageProperties, QoS};
 use magpie_raft::Observer as _;
 use magpie_state::partition::{Append, AppendAnswer, PartitionAnswer, PartitionCommand};
-use magpie_state::{EncodedRecords, Incarnation, NodeId, NodeIncarnation, PartitionId, Record};
+use magpie_state::{
+    EncodedRecords, Incarnation, NodeId, NodeIncarnation, PartitionId, Position, Record,
+};
 
 use super::feed::{Fed, Feed};
 use super::interest::Interest;
@@ -114,6 +116,51 @@ async fn a_silent_leader_is_given_up_as_source_when_another_is_elected() {
     let mut tail = Tail::new(partition, partitions, feeds, interest, passed);
     leader.replace_during(tail.find_source()).await;
     assert!(matches!(tail.source, Source::None));
+}
+
+#[test]
+fn the_messages_at_any_positions_are_those_of_the_whole_entry() {
+    let plain = |topic| publish("publisher", topic, QoS::AtLeastOnce, Bytes::new());
+    let mut with_properties = plain("properties");
+    Arc::make_mut(&mut with_properties.message).properties = Some(Box::new(MessageProperties {
+        expiry_interval_s: Some(5),
+        ..MessageProperties::default()
+    }));
+    let records = EncodedRecords::of(&[
+        Record::Publish(plain("first")),
+        Record::Publish(with_properties),
+        Record::ResumeShare { member: 1 },
+        Record::Publish(plain("refused")),
+        Record::Publish(plain("next")),
+        Record::Publish(plain("last")),
+    ]);
+    let count = records.count();
+    let command = PartitionCommand::Append(Append {
+        stream: NodeIncarnation::default(),
+        seq: 1,
+        has_control: true,
+        count,
+        records: records.into_bytes(),
+    });
+    let entry = entry::Entry {
+        index: 9,
+        command: command.encode(),
+        refused: entry::Refused(vec![3]),
+        ordinals: None,
+    };
+    let all = entry::items(PartitionId(0), &entry);
+    assert_eq!(all.len(), 4);
+    for subset in 0..1_u32 << count {
+        let ordinals = (0..count).filter(|ordinal| subset & (1 << ordinal) != 0);
+        let wanted = Vec::from_iter(ordinals.map(|ordinal| Position::at(9, ordinal)));
+        let mut found = Vec::new();
+        entry::items_at(PartitionId(0), &entry, &wanted, &mut found);
+        let expected = all.iter().filter(|it| wanted.contains(&it.position));
+        assert_eq!(
+            Vec::from_iter(found.iter().map(|it| (it.position, &it.message))),
+            Vec::from_iter(expected.map(|it| (it.position, &it.message)))
+        );
+    }
 }
 
 #[test]

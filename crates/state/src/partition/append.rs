@@ -46,16 +46,26 @@ impl Append {
     /// Decodes the messages that subscribers receive from the log, each with its ordinal. As for
     /// [`records`](Self::records), the batch must be applied.
     pub fn deliverable(&self) -> impl Iterator<Item = (u32, Publish)> {
+        self.deliverable_where(|_| true)
+    }
+
+    /// Like [`deliverable`](Self::deliverable), but skips the records whose ordinal is not wanted,
+    /// without decoding them if possible. `is_wanted` is called with each ordinal in turn.
+    pub fn deliverable_where(
+        &self,
+        mut is_wanted: impl FnMut(u32) -> bool,
+    ) -> impl Iterator<Item = (u32, Publish)> {
         let mut rest = self.records.clone();
         let records = (0..self.count).map_while(move |ordinal| {
-            if is_archive_only(&rest)
-                && let Some(skimmed) = skim(&rest)
-            {
+            let is_wanted = is_wanted(ordinal) && !is_archive_only(&rest);
+            if !is_wanted && let Some(skimmed) = skim(&rest) {
                 rest.advance(skimmed.bytes);
                 return Some(None);
             }
             Some(match Record::decode(&mut rest).ok()? {
-                Record::Publish(it) if it.reach == Reach::Subscribers => Some((ordinal, it)),
+                Record::Publish(it) if is_wanted && it.reach == Reach::Subscribers => {
+                    Some((ordinal, it))
+                }
                 _ => None,
             })
         });
