@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use magpie_cluster::{AssignedMessage, Cluster, Error};
 use magpie_codec::{SubscriptionOptions, TopicFilter};
-use magpie_inbox::{AssignmentId, Now, Origin, QueueLock};
+use magpie_inbox::{AssignmentId, Now, Offered, Origin, QueueLock};
 use magpie_state::{ClientId, Epoch, JoinId, PartitionId, Position, Record};
 use magpie_task::Backoff;
 use parking_lot::Mutex;
@@ -33,6 +33,9 @@ use stalled::Pauses;
 
 /// How long reports to a partition are batched.
 const COLLECTED_FOR: Duration = Duration::from_millis(3);
+
+/// The most messages that are queued under one lock, for which their connection's task may wait.
+const BATCH_MAX: usize = 256;
 
 /// The longest that an UNSUBACK waits for share groups, beyond the cluster's latency.
 const LEFT_WITHIN: Duration = Duration::from_secs(2);
@@ -250,14 +253,14 @@ impl ShareGroups {
     pub(crate) fn done(&self, id: AssignmentId) {
         let (partition, join_id, position) = id;
         let report = self.of(partition);
-        report
-            .unsent
-            .lock()
-            .done
-            .entry(join_id)
-            .or_default()
-            .push(position);
-        report.wake.notify_one();
+        let mut unsent = report.unsent.lock();
+        // The first completion wakes the task, which takes the later ones along.
+        let is_first = unsent.done.is_empty();
+        unsent.done.entry(join_id).or_default().push(position);
+        drop(unsent);
+        if is_first {
+            report.wake.notify_one();
+        }
     }
 
     /// Like [`done`](Self::done), for a message that is bound to a QoS 2 packet id of the session.
@@ -293,12 +296,12 @@ impl ShareGroups {
                 messages = assignments.next() => messages,
                 _ = members.wait_for(|count| *count == 0) => continue,
             };
-            let Some(messages) = messages else {
+            let Some(mut messages) = messages else {
                 return;
             };
             let now = clock::now(&self.cluster.clock);
-            for message in &messages {
-                while !self.try_deliver(partition, &subscribers, message, &mut wakes, now) {
+            for batch in in_batches(&mut messages) {
+                while !self.try_deliver(partition, &subscribers, batch, &mut wakes, now) {
                     wakes.flush();
                     self.await_committed([partition]).await;
                 }
@@ -307,47 +310,56 @@ impl ShareGroups {
         }
     }
 
-    /// Returns false if the member has an uncommitted pause, so that it is not known yet whether the message stays assigned to it.
+    /// Queues one [batch](in_batches) for its member. Returns false if the member has an uncommitted
+    /// pause, so that it is not known yet whether the messages stay assigned to it.
     fn try_deliver(
         &self,
         partition: PartitionId,
         subscribers: &Subscribers,
-        message: &AssignedMessage,
+        batch: &[AssignedMessage],
         wakes: &mut Wakes,
         now: Now,
     ) -> bool {
-        let AssignedMessage { assigned, message } = message;
-        let id = (partition, assigned.join_id, assigned.position);
-        let delivery = message.as_ref().and_then(|item| {
-            // If the subscription is not inserted yet, the message is read again later with its options.
-            let options = subscribers.share_options(&assigned.filter, assigned.member)?;
-            Some(options.delivery(item, assigned.qos, Origin::Shared(id), now))
-        });
-        // The lock is held until the message is queued, so that a pause cannot come between.
+        let first = &batch[0].assigned;
+        // If the subscription is not inserted yet, the messages are read again later with its options.
+        let options = subscribers.share_options(&first.filter, first.member);
+        // The lock is held until the messages are queued, so that a pause cannot come between.
         let members = self.members.lock();
-        let member = members.get(&assigned.member);
-        let Some(member) = member.filter(|it| !it.left.filters.contains(&assigned.filter)) else {
-            // The connection has closed or left the group. Its report makes the group reassign the message.
+        let member = members.get(&first.member);
+        let Some(member) = member.filter(|it| !it.left.filters.contains(&first.filter)) else {
+            // The connection has closed or left the group. Its report makes the group reassign the messages.
             return true;
         };
         match member.pauses.get(&partition) {
             Some(pauses) if pauses.uncommitted > 0 => return false,
-            // A later pause has returned the message to its group.
-            Some(pauses) if assigned.index < pauses.index => {}
-            _ => {
-                let mailbox = &member.handle.mailbox;
-                let mut is_settled = false;
-                mailbox.offer(wakes, |queue, _| {
-                    is_settled = queue.is_settled_shared(id);
-                    queue.set_share(self.memory.pressure().share);
-                    queue.offer_shared(partition, assigned, delivery)
+            // A later pause has returned the messages to their group.
+            Some(pauses) if first.index < pauses.index => return true,
+            _ => {}
+        }
+        let mut settled = Vec::new();
+        member.handle.mailbox.offer(wakes, |queue, _| {
+            queue.set_share(self.memory.pressure().share);
+            let mut result = Offered::Ignored;
+            for AssignedMessage { assigned, message } in batch {
+                let id = (partition, assigned.join_id, assigned.position);
+                if queue.is_settled_shared(id) {
+                    settled.push(id);
+                }
+                let delivery = message.as_ref().and_then(|item| {
+                    Some((options.clone()?).delivery(item, assigned.qos, Origin::Shared(id), now))
                 });
-                if is_settled {
-                    magpie_failpoint::case!("an assignment arrives after it is settled");
-                    // The group usually knows this, but not if it was restored from an older backup than the session.
-                    self.done(id);
+                let offered = queue.offer_shared(partition, assigned, delivery);
+                // A deferred message always wakes the task, and a queued one only if it waits.
+                if result == Offered::Ignored || offered == Offered::Deferred {
+                    result = offered;
                 }
             }
+            result
+        });
+        for id in settled {
+            magpie_failpoint::case!("an assignment arrives after it is settled");
+            // The group usually knows this, but not if it was restored from an older backup than the session.
+            self.done(id);
         }
         true
     }
@@ -424,6 +436,15 @@ impl Report {
         self.wake.notify_one();
         number
     }
+}
+
+/// Divides messages into batches that one log entry has assigned to one member, so that the locks
+/// are taken once for each. The messages of a connection keep their order.
+fn in_batches(messages: &mut [AssignedMessage]) -> impl Iterator<Item = &[AssignedMessage]> {
+    messages.sort_by_key(|it| it.assigned.member);
+    let batch_of = |it: &AssignedMessage| (it.assigned.index, it.assigned.join_id);
+    let batches = messages.chunk_by(move |a, b| batch_of(a) == batch_of(b));
+    batches.flat_map(|batch| batch.chunks(BATCH_MAX))
 }
 
 fn in_partition(places: &[AssignmentId], partition: PartitionId) -> Vec<(JoinId, Position)> {
@@ -509,6 +530,9 @@ async fn settle(cluster: &Cluster, client: &ClientId, epoch: Epoch, deliveries: 
 
 #[cfg(test)]
 mod tests {
+    use magpie_codec::QoS;
+    use magpie_state::partition::Assigned;
+
     use super::*;
 
     #[test]
@@ -529,6 +553,46 @@ mod tests {
         assert_eq!(leave(1001, 1001), LEFT_KEPT);
         assert!(left.filters.contains(&filter(1001)));
         assert_eq!(left.leaves.len(), LEFT_KEPT);
+    }
+
+    #[test]
+    fn messages_are_queued_in_few_batches_and_in_order_for_each_connection() {
+        let message = |index, position, member, join_id| AssignedMessage {
+            assigned: Assigned {
+                member,
+                join_id: JoinId(Position(join_id)),
+                filter: TopicFilter::from_static("$share/g/a"),
+                position: Position(position),
+                qos: QoS::AtLeastOnce,
+                index,
+            },
+            message: None,
+        };
+        let in_turn = (0..600).map(|position| message(7, position, position % 2, position % 2));
+        let mut messages = Vec::from_iter(in_turn);
+        // A later entry assigns returned messages, one of them through another group.
+        messages.extend([
+            message(8, 3, 0, 0),
+            message(8, 4, 0, 9),
+            message(8, 5, 0, 0),
+        ]);
+        let batches = in_batches(&mut messages).map(|batch| {
+            let first = &batch[0].assigned;
+            assert!(batch.is_sorted_by_key(|it| it.assigned.position));
+            (first.member, first.position.0, batch.len())
+        });
+        assert_eq!(
+            Vec::from_iter(batches),
+            [
+                (0, 0, 256),
+                (0, 512, 44),
+                (0, 3, 1),
+                (0, 4, 1),
+                (0, 5, 1),
+                (1, 1, 256),
+                (1, 513, 44)
+            ]
+        );
     }
 
     #[test]
