@@ -143,7 +143,8 @@ pub struct PartitionState {
     version: Version,
     /// The last digest that this replica has computed since it started. It is not stored.
     digest: Option<Digest>,
-    /// Keys of rows changed since the last checkpoint.
+    /// Keys of rows changed since the last checkpoint. Share groups add their new rows only when the
+    /// next one begins.
     changed: HashSet<Vec<u8>, foldhash::fast::FixedState>,
 }
 
@@ -476,12 +477,13 @@ impl StateMachine for PartitionState {
     }
 
     fn wants_checkpoint(&self) -> bool {
-        self.kept.wants_copies() || self.changed.len() > CHANGED_MAX
+        self.kept.wants_copies() || self.changed.len() + self.share_groups.unstored() > CHANGED_MAX
     }
 
     fn take_changed(&mut self) -> Vec<Row> {
         self.kept.copied();
         drop(self.take_edits());
+        self.share_groups.mark_unstored(&mut self.changed);
         let keys = std::mem::take(&mut self.changed);
         let rows = keys
             .into_iter()

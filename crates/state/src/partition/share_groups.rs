@@ -14,8 +14,10 @@
 //!
 //! The partition's leader [assigns](super::PartitionCommand::Assign) messages. Nodes read the assignments from the state of any replica.
 
+mod batches;
 mod derived;
 mod group;
+mod open;
 mod order;
 mod pause;
 mod restore;
@@ -155,8 +157,7 @@ impl ShareGroups {
     pub fn held(&self) -> impl Iterator<Item = Position> + '_ {
         self.groups
             .values()
-            .flat_map(|group| group.open.keys())
-            .copied()
+            .flat_map(|group| group.open.positions())
     }
 
     /// The topics that lag behind their [ordered](ShareGroup::is_in_order) share group, in no particular order. Each topic's messages after
@@ -276,21 +277,14 @@ impl ShareGroups {
         if !has_moved {
             return;
         }
-        self.derived.move_member(member, known.at, Some(joining.at));
+        self.derived.move_member(known, Some(joining.at));
         known.packet_bytes_max = None;
         known.is_paused = false;
-        let was_at = known.at.replace(joining.at);
-        group.take_messages(
-            member,
-            was_at,
-            &mut self.derived,
-            changed,
-            |_, qos| match qos {
-                QoS::ExactlyOnce => Fate::Stays,
-                _ => Fate::Returns,
-            },
-        );
-        group.move_assignments(member, was_at, place.index(), &mut self.derived, changed);
+        group.take_messages(member, &mut self.derived, changed, |_, qos| match qos {
+            QoS::ExactlyOnce => Fate::Stays,
+            _ => Fate::Returns,
+        });
+        group.renew_assignments(member, place.index(), &mut self.derived, changed);
     }
 
     /// Removes a member whose subscription has ended.
@@ -358,21 +352,14 @@ impl ShareGroups {
             }
             self.generation += 1;
             changed.insert(row::member_key(group.id, member));
-            known.at = None;
-            self.derived.move_member(member, Some(at), None);
-            group.take_messages(
-                member,
-                Some(at),
-                &mut self.derived,
-                changed,
-                |position, qos| {
-                    match qos {
-                        // [MQTT-4.8.2-4]: the delivery is completed when the client reconnects.
-                        QoS::ExactlyOnce if sent.contains(position) => Fate::Stays,
-                        _ => Fate::Returns,
-                    }
-                },
-            );
+            self.derived.move_member(known, None);
+            group.take_messages(member, &mut self.derived, changed, |position, qos| {
+                match qos {
+                    // [MQTT-4.8.2-4]: the delivery is completed when the client reconnects.
+                    QoS::ExactlyOnce if sent.contains(position) => Fate::Stays,
+                    _ => Fate::Returns,
+                }
+            });
         }
     }
 
@@ -420,9 +407,7 @@ impl ShareGroups {
             return;
         };
         let group = self.groups.get_mut(group).expect("a member is of a group");
-        for position in positions {
-            group.done(member, *position, &mut self.derived, changed);
-        }
+        group.done(member, positions, &mut self.derived, changed);
     }
 
     pub(super) fn assign(
@@ -471,24 +456,30 @@ impl ShareGroups {
         };
         self.generation += 1;
         let group = self.groups.get_mut(&id).expect("a member is of a group");
-        let at = group.members[&member].at;
-        group.take_messages(member, at, &mut self.derived, changed, fate);
+        group.take_messages(member, &mut self.derived, changed, fate);
         let gone = group.members.remove(&member).expect("indexed");
         self.derived.remove_member(&gone);
         changed.insert(row::member_key(id, member));
         if group.members.is_empty() {
             // The group ends with its last member.
             changed.insert(row::group_key(id));
-            changed.extend(
-                group
-                    .open
-                    .keys()
-                    .map(|position| row::open_key(id, *position)),
-            );
+            group.open.clear(changed);
             let behind = group.order.iter().flat_map(|order| order.behind.keys());
             changed.extend(behind.map(|topic| row::behind_key(id, topic)));
             self.derived.remove_group(group);
             self.groups.remove(&id);
+        }
+    }
+
+    /// The number of rows that [`mark_unstored`](Self::mark_unstored) would mark.
+    pub(super) fn unstored(&self) -> usize {
+        self.iter().map(|group| group.open.unstored()).sum()
+    }
+
+    /// Marks the rows of the open messages that no checkpoint has yet, for the one that begins.
+    pub(super) fn mark_unstored(&mut self, changed: &mut Changed) {
+        for group in self.groups.values_mut() {
+            group.open.mark_unstored(changed);
         }
     }
 

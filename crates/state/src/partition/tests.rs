@@ -159,6 +159,8 @@ struct Replica {
     index: u64,
     sent: HashMap<NodeIncarnation, u64>,
     checkpoint: BTreeMap<Vec<u8>, RowValue>,
+    /// Whether the test writes the checkpoints itself.
+    defers_checkpoints: bool,
 }
 
 impl Replica {
@@ -230,8 +232,18 @@ impl Replica {
                 assert_eq!(needed(&twin), needed(&self.state), "{name}");
             }
         }
+        if !self.defers_checkpoints {
+            self.write_checkpoint();
+        }
+        answer
+    }
+
+    /// Returns the changed rows, after checking that they complete the checkpoint.
+    fn write_checkpoint(&mut self) -> Vec<Row> {
+        let rows = sorted(self.state.rows());
         self.check_shards(&rows);
-        for Row { key, value } in self.state.take_changed() {
+        let changed = self.state.take_changed();
+        for Row { key, value } in changed.clone() {
             match value {
                 Some(value) => self.checkpoint.insert(key, value),
                 None => self.checkpoint.remove(&key),
@@ -250,7 +262,7 @@ impl Replica {
             in_memory(&rows),
             "changed rows add up"
         );
-        answer
+        changed
     }
 
     /// The shards have all sharded rows, and the splices lead to them from the checkpoint.

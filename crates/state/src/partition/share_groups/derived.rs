@@ -41,8 +41,10 @@ pub(super) struct Derived {
     pub(super) by_client: HashMap<ClientId, Vec<JoinId>, foldhash::fast::FixedState>,
     /// The groups that have returned messages, or topics that are behind.
     pub(super) with_returned: BTreeSet<ShareGroupId>,
-    /// The assignments of connected members, by node and then by the log index that made them.
-    assigned: BTreeSet<(NodeIncarnation, u64, Position, JoinId)>,
+    /// The [batches](super::batches) of connected members, by node and then by log index.
+    batches: BTreeSet<(NodeIncarnation, u64, JoinId)>,
+    /// The number of messages in those batches.
+    assigned: usize,
     by_topic: Interest,
     numbers: HashMap<u32, ShareGroupId, foldhash::fast::FixedState>,
     last_number: u32,
@@ -61,7 +63,7 @@ pub(super) fn member_memory(session: Option<&ShareSession>) -> u64 {
 
 impl Derived {
     pub(super) fn memory(&self) -> u64 {
-        self.row_bytes + self.assigned.len() as u64 * ASSIGNMENT_BYTES
+        self.row_bytes + self.assigned as u64 * ASSIGNMENT_BYTES
     }
 
     /// Adds a group, without its members.
@@ -87,7 +89,7 @@ impl Derived {
     pub(super) fn add_member(&mut self, group: ShareGroupId, member: &ShareMember) {
         self.row_bytes += member_memory(member.session.as_ref());
         self.by_join.insert(member.id, group);
-        self.move_member(member.id, None, member.at);
+        self.move_join(member.id, None, member.at);
         if let Some(session) = &member.session {
             let client = ClientId(session.client.0.compact());
             self.by_client.entry(client).or_default().push(member.id);
@@ -98,7 +100,7 @@ impl Derived {
     pub(super) fn remove_member(&mut self, member: &ShareMember) {
         self.row_bytes -= member_memory(member.session.as_ref());
         self.by_join.remove(&member.id);
-        self.move_member(member.id, member.at, None);
+        self.move_join(member.id, member.at, None);
         if let Some(session) = &member.session
             && let Some(join_ids) = self.by_client.get_mut(&session.client)
         {
@@ -109,7 +111,25 @@ impl Derived {
         }
     }
 
-    pub(super) fn move_member(
+    /// Moves a member, with its messages, to another connection; `None` makes it offline.
+    pub(super) fn move_member(&mut self, member: &mut ShareMember, to: Option<ShareMemberId>) {
+        self.move_join(member.id, member.at, to);
+        if let Some(from) = member.at {
+            self.assigned -= member.has.len();
+            for index in member.has.indexes() {
+                self.batches.remove(&(from.stream, index, member.id));
+            }
+        }
+        if let Some(to) = to {
+            self.assigned += member.has.len();
+            for index in member.has.indexes() {
+                self.batches.insert((to.stream, index, member.id));
+            }
+        }
+        member.at = to;
+    }
+
+    fn move_join(
         &mut self,
         member: JoinId,
         from: Option<ShareMemberId>,
@@ -128,28 +148,26 @@ impl Derived {
         }
     }
 
-    /// Records that the log entry `assigned` assigned a message to a connection.
-    pub(super) fn put(
-        &mut self,
-        at: ShareMemberId,
-        assigned: u64,
-        position: Position,
-        member: JoinId,
-    ) {
-        self.assigned
-            .insert((at.stream, assigned, position, member));
+    /// Gives a member a message that the log entry `index` has assigned to it.
+    pub(super) fn put(&mut self, member: &mut ShareMember, index: u64, position: Position) {
+        let begins_batch = member.has.insert(index, position);
+        if let Some(at) = member.at {
+            self.assigned += 1;
+            if begins_batch {
+                self.batches.insert((at.stream, index, member.id));
+            }
+        }
     }
 
     /// Undoes [`put`](Self::put).
-    pub(super) fn take(
-        &mut self,
-        at: ShareMemberId,
-        assigned: u64,
-        position: Position,
-        member: JoinId,
-    ) {
-        self.assigned
-            .remove(&(at.stream, assigned, position, member));
+    pub(super) fn take(&mut self, member: &mut ShareMember, index: u64, position: Position) {
+        let ends_batch = member.has.remove(index, position);
+        if let Some(at) = member.at {
+            self.assigned -= 1;
+            if ends_batch {
+                self.batches.remove(&(at.stream, index, member.id));
+            }
+        }
     }
 
     pub(super) fn assigned_to(
@@ -159,34 +177,36 @@ impl Derived {
         after: u64,
         limit: usize,
     ) -> (Vec<Assigned>, u64, bool) {
-        let from = (stream, after, LAST, JoinId(LAST));
-        let to = (stream, u64::MAX, LAST, JoinId(LAST));
+        let from = Bound::Excluded((stream, after, JoinId(LAST)));
+        let to = Bound::Included((stream, u64::MAX, JoinId(LAST)));
         let mut found: Vec<Assigned> = Vec::new();
-        let mut entry = after;
-        for (_, assigned, position, member) in self
-            .assigned
-            .range((Bound::Excluded(from), Bound::Included(to)))
-        {
-            if *assigned != entry && found.len() >= limit {
-                return (found, entry, true);
+        let mut upto = after;
+        let mut has_more = false;
+        for &(_, index, join_id) in self.batches.range((from, to)) {
+            if index != upto && found.len() >= limit {
+                has_more = true;
+                break;
             }
-            entry = *assigned;
-            let group = self.by_join.get(member);
+            upto = index;
+            let group = self.by_join.get(&join_id);
             let Some(group) = group.and_then(|group| groups.get(group)) else {
                 continue;
             };
-            if let (Some(open), Some(at)) = (group.open.get(position), group.members[member].at) {
-                found.push(Assigned {
-                    member: at.member,
-                    join_id: *member,
+            let member = &group.members[&join_id];
+            found.extend(member.has.batch(index).filter_map(|position| {
+                Some(Assigned {
+                    member: member.at?.member,
+                    join_id,
                     filter: group.filter.clone(),
-                    position: *position,
-                    qos: open.qos,
-                    index: entry,
-                });
-            }
+                    position,
+                    qos: group.open.get(position)?.qos,
+                    index,
+                })
+            }));
         }
-        (found, entry, false)
+        // Readers of every release rely on this order, to recognize a repeated assignment.
+        found.sort_by_key(|it| (it.index, it.position, it.join_id));
+        (found, upto, has_more)
     }
 
     /// Calls `f` with every group whose filter matches.

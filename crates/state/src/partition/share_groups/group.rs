@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use magpie_codec::{QoS, TopicFilter};
 
+use super::batches::Batches;
 use super::derived::Derived;
+use super::open::{Open, OpenMessages};
 use super::order::TopicOrder;
 use super::{ShareMemberId, row};
 use crate::partition::{Changed, GroupAssignments};
@@ -21,7 +23,7 @@ pub struct ShareGroup {
     pub(super) next: Position,
     pub(super) members: BTreeMap<JoinId, ShareMember>,
     /// The messages that were assigned and are not done.
-    pub(super) open: BTreeMap<Position, Open>,
+    pub(super) open: OpenMessages,
     /// The open messages without an owner. Derived from `open`.
     pub(super) returned: BTreeSet<Position>,
     /// Set if the group keeps the messages of each topic in order.
@@ -39,24 +41,11 @@ pub struct ShareMember {
     /// The connection that receives its messages; `None` while it is offline.
     pub(super) at: Option<ShareMemberId>,
     /// Its open messages. Derived from the group's `open`.
-    pub(super) has: BTreeSet<Position>,
+    pub(super) has: Batches,
     /// The Maximum Packet Size of its latest connection, once that has declined a message. Since data format 4.
     pub(super) packet_bytes_max: Option<u32>,
     /// Whether its latest connection is stalled. Since data format 4.
     pub(super) is_paused: bool,
-}
-
-/// A message that was assigned and is not done.
-#[derive(Debug)]
-pub(super) struct Open {
-    /// The member that has it; `None` if it was returned.
-    pub(super) owner: Option<JoinId>,
-    /// The QoS of the PUBLISH.
-    pub(super) published: QoS,
-    /// The QoS of the delivery to its owner.
-    pub(super) qos: QoS,
-    /// The index of the log entry that assigned it to its owner's connection.
-    pub(super) assigned: u64,
 }
 
 /// The fate of a message whose owner leaves, disconnects or pauses.
@@ -77,7 +66,7 @@ impl ShareGroup {
             filter,
             next,
             members: BTreeMap::new(),
-            open: BTreeMap::new(),
+            open: OpenMessages::new(id),
             returned: BTreeSet::new(),
             order: None,
             number: 0,
@@ -109,7 +98,7 @@ impl ShareGroup {
 
     /// The messages that members have returned for reassignment, ascending, each with the QoS of its PUBLISH.
     pub fn returned(&self) -> impl Iterator<Item = (Position, QoS)> + '_ {
-        let with_qos = |position: &Position| Some((*position, self.open.get(position)?.published));
+        let with_qos = |position: &Position| Some((*position, self.open.get(*position)?.published));
         self.returned.iter().filter_map(with_qos)
     }
 
@@ -127,7 +116,7 @@ impl ShareGroup {
         changed: &mut Changed,
     ) {
         for assignment in &assignments.assignments {
-            let is_new = match self.open.get(&assignment.position) {
+            let is_new = match self.open.get(assignment.position) {
                 Some(open) if open.owner.is_some() => continue,
                 Some(_) => false,
                 // The assignment is stale: an earlier command has covered this position.
@@ -135,7 +124,7 @@ impl ShareGroup {
                 None => true,
             };
             let member = self.members.get_mut(&assignment.member);
-            let Some((at, member)) = member.and_then(|member| Some((member.at?, member))) else {
+            let Some(member) = member.filter(|member| member.at.is_some()) else {
                 if is_new {
                     // The member has left or disconnected since the proposal.
                     let open = Open {
@@ -144,15 +133,12 @@ impl ShareGroup {
                         qos: assignment.qos,
                         assigned: index,
                     };
-                    self.open.insert(assignment.position, open);
+                    self.open.insert(assignment.position, open, changed);
                     self.returned.insert(assignment.position);
-                    derived.with_returned.insert(self.id);
-                    changed.insert(row::open_key(self.id, assignment.position));
                 }
                 continue;
             };
-            member.has.insert(assignment.position);
-            derived.put(at, index, assignment.position, member.id);
+            derived.put(member, index, assignment.position);
             let open = Open {
                 owner: Some(member.id),
                 published: assignment.qos,
@@ -160,11 +146,10 @@ impl ShareGroup {
                 qos: assignment.qos.min(member.qos),
                 assigned: index,
             };
-            self.open.insert(assignment.position, open);
+            self.open.insert(assignment.position, open, changed);
             if !is_new {
                 self.returned.remove(&assignment.position);
             }
-            changed.insert(row::open_key(self.id, assignment.position));
         }
         if assignments.upto > self.next {
             self.next = assignments.upto;
@@ -174,109 +159,94 @@ impl ShareGroup {
         self.note_returned(derived);
     }
 
+    /// Removes the messages that a member has finished.
     pub(super) fn done(
         &mut self,
         member: JoinId,
-        position: Position,
+        positions: &[Position],
         derived: &mut Derived,
         changed: &mut Changed,
-    ) {
-        let Some(open) = self.open.get(&position) else {
-            return;
-        };
-        // A former owner may still finish a returned message. If it was reassigned meanwhile, the new owner receives it again.
-        if open.owner.is_some_and(|owner| owner != member) {
-            return;
-        }
-        if let Some(known) = self.members.get_mut(&member)
-            && known.has.remove(&position)
-            && let Some(at) = known.at
-        {
-            derived.take(at, open.assigned, position, member);
-        }
-        self.open.remove(&position);
-        if let Some(order) = &mut self.order {
-            order.release(position);
-        }
-        changed.insert(row::open_key(self.id, position));
-        if self.returned.remove(&position) {
-            self.note_returned(derived);
-        }
-    }
-
-    /// Takes a member's messages from the connection `at`. Those of an ordered group go back to their topics; `fate` decides for the
-    /// others.
-    pub(super) fn take_messages(
-        &mut self,
-        member: JoinId,
-        at: Option<ShareMemberId>,
-        derived: &mut Derived,
-        changed: &mut Changed,
-        fate: impl Fn(Position, QoS) -> Fate,
     ) {
         let known = self.members.get_mut(&member).expect("the caller found it");
-        let has = std::mem::take(&mut known.has);
-        if !has.is_empty() {
-            self.next_round(changed);
-        }
-        for position in has {
-            let open = self
-                .open
-                .get_mut(&position)
-                .expect("a member has what is open");
-            if let Some(at) = at {
-                derived.take(at, open.assigned, position, member);
-            }
-            if self.take_back(position, changed) {
-                changed.insert(row::open_key(self.id, position));
+        // A former owner may still finish a returned message. If it was reassigned meanwhile, the
+        // new owner receives it again.
+        let may_finish = |open: &Open| open.owner.is_none_or(|owner| owner == member);
+        for &position in positions {
+            let Some(open) = self.open.remove_if(position, changed, may_finish) else {
                 continue;
+            };
+            if open.owner.is_some() {
+                derived.take(known, open.assigned, position);
+            } else {
+                self.returned.remove(&position);
             }
-            let open = self
-                .open
-                .get_mut(&position)
-                .expect("a member has what is open");
-            match fate(position, open.qos) {
-                Fate::Stays => {
-                    let known = self.members.get_mut(&member);
-                    known.expect("found above").has.insert(position);
-                    continue;
-                }
-                Fate::Returns => {
-                    open.owner = None;
-                    self.returned.insert(position);
-                }
-                Fate::Ends => {
-                    self.open.remove(&position);
-                }
+            if let Some(order) = &mut self.order {
+                order.release(position);
             }
-            changed.insert(row::open_key(self.id, position));
         }
         self.note_returned(derived);
     }
 
-    /// Moves a member's assignments to its current connection.
-    pub(super) fn move_assignments(
+    /// Takes all messages from a member; see [`take_listed`](Self::take_listed).
+    pub(super) fn take_messages(
         &mut self,
         member: JoinId,
-        was_at: Option<ShareMemberId>,
+        derived: &mut Derived,
+        changed: &mut Changed,
+        fate: impl Fn(Position, QoS) -> Fate,
+    ) {
+        let positions = Vec::from_iter(self.members[&member].has.positions());
+        self.take_listed(member, &positions, derived, changed, fate);
+    }
+
+    /// Takes messages from the member that has them. Those of an ordered group go back to their
+    /// topics; `fate` decides for the others.
+    pub(super) fn take_listed(
+        &mut self,
+        member: JoinId,
+        positions: &[Position],
+        derived: &mut Derived,
+        changed: &mut Changed,
+        fate: impl Fn(Position, QoS) -> Fate,
+    ) {
+        if !positions.is_empty() {
+            self.next_round(changed);
+        }
+        for &position in positions {
+            let mut open = self.open.get(position).expect("a member has what is open");
+            if !self.take_back(position, changed) {
+                match fate(position, open.qos) {
+                    Fate::Stays => continue,
+                    Fate::Returns => {
+                        open.owner = None;
+                        self.open.insert(position, open, changed);
+                        self.returned.insert(position);
+                    }
+                    Fate::Ends => self.open.remove(position, changed),
+                }
+            }
+            let known = self.members.get_mut(&member).expect("the caller found it");
+            derived.take(known, open.assigned, position);
+        }
+        self.note_returned(derived);
+    }
+
+    /// Assigns a member's messages to it again, by the entry at `index`, so that its new connection
+    /// receives them.
+    pub(super) fn renew_assignments(
+        &mut self,
+        member: JoinId,
         index: u64,
         derived: &mut Derived,
         changed: &mut Changed,
     ) {
-        let known = &self.members[&member];
-        for position in &known.has {
-            let open = self
-                .open
-                .get_mut(position)
-                .expect("a member has what is open");
-            if let Some(was_at) = was_at {
-                derived.take(was_at, open.assigned, *position, member);
-            }
+        let known = self.members.get_mut(&member).expect("the caller found it");
+        for position in Vec::from_iter(known.has.positions()) {
+            let mut open = self.open.get(position).expect("a member has what is open");
+            derived.take(known, open.assigned, position);
+            derived.put(known, index, position);
             open.assigned = index;
-            if let Some(at) = known.at {
-                derived.put(at, index, *position, member);
-            }
-            changed.insert(row::open_key(self.id, *position));
+            self.open.insert(position, open, changed);
         }
     }
 
@@ -291,7 +261,7 @@ impl ShareGroup {
 }
 
 impl ShareMember {
-    pub(super) const fn new(
+    pub(super) fn new(
         id: JoinId,
         qos: QoS,
         session: Option<ShareSession>,
@@ -302,7 +272,7 @@ impl ShareMember {
             qos,
             session,
             at,
-            has: BTreeSet::new(),
+            has: Batches::default(),
             packet_bytes_max: None,
             is_paused: false,
         }
@@ -346,7 +316,7 @@ impl ShareMember {
 
     /// The number of its assigned messages that are not done.
     #[must_use]
-    pub fn open_count(&self) -> usize {
+    pub const fn open_count(&self) -> usize {
         self.has.len()
     }
 }

@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use magpie_codec::{QoS, TopicName};
 
 use super::derived::Derived;
-use super::group::{Open, ShareGroup};
+use super::group::ShareGroup;
+use super::open::Open;
 use super::row;
 use crate::partition::{Changed, OrderedAssignments, TopicAssignments};
 use crate::{JoinId, Position};
@@ -172,7 +173,7 @@ impl ShareGroup {
             return false;
         };
         order.go_back(&topic, position);
-        self.open.remove(&position);
+        self.open.remove(position, changed);
         changed.insert(row::behind_key(self.id, &topic));
         true
     }
@@ -215,10 +216,10 @@ impl ShareGroup {
         // Copy the name, because a slice would keep the command's buffer alive.
         let topic = assignments.topic.compact();
         if let Some(member) = self.members.get_mut(&assignments.member)
-            && let Some(at) = member.at
+            && member.at.is_some()
         {
             for (position, published) in &assignments.messages {
-                if self.open.contains_key(position) {
+                if self.open.get(*position).is_some() {
                     continue;
                 }
                 let open = Open {
@@ -229,11 +230,9 @@ impl ShareGroup {
                     qos: (*published).min(member.qos).min(QoS::AtLeastOnce),
                     assigned: index,
                 };
-                self.open.insert(*position, open);
-                member.has.insert(*position);
-                derived.put(at, index, *position, member.id);
+                self.open.insert(*position, open, changed);
+                derived.put(member, index, *position);
                 order.hold(*position, topic.clone(), member.id);
-                changed.insert(row::open_key(self.id, *position));
             }
         }
         if order.behind.get(&topic) != assignments.behind.as_ref() {

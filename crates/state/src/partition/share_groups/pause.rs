@@ -3,9 +3,6 @@
 //! The connection's node detects the stall, because only it knows the inflight window, which all partitions and groups share. An assignment that
 //! was proposed before the pause may still be applied after it; the node then repeats the pause.
 
-use std::collections::BTreeSet;
-use std::mem;
-
 use super::group::Fate;
 use super::{Sent, ShareGroups, ShareMemberId, row};
 use crate::partition::Changed;
@@ -30,15 +27,11 @@ impl ShareGroups {
             let group = self.groups.get_mut(&self.derived.by_join[&id]);
             let group = group.expect("a member is of a group");
             let sent = Sent::of(id, Some(sent));
-            let member = group.members.get_mut(&id).expect("indexed");
-            let assigned = mem::take(&mut member.has).into_iter();
-            let (kept, unsent): (BTreeSet<_>, _) =
-                assigned.partition(|position| sent.contains(*position));
-            member.has = unsent;
-            group.take_messages(id, Some(at), &mut self.derived, changed, |_, _| {
+            let assigned = group.members[&id].has.positions();
+            let unsent = Vec::from_iter(assigned.filter(|position| !sent.contains(*position)));
+            group.take_listed(id, &unsent, &mut self.derived, changed, |_, _| {
                 Fate::Returns
             });
-            group.members.get_mut(&id).expect("indexed").has = kept;
         }
     }
 

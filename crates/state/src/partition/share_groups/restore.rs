@@ -17,9 +17,8 @@ impl ShareGroups {
             for it in group.members.values_mut().flat_map(|it| &mut it.session) {
                 (it.session, it.epoch) = (Epoch::default(), Epoch::default());
             }
-            let members: Vec<_> = group.members.values().map(|it| (it.id, it.at)).collect();
-            for (member, at) in members {
-                group.take_messages(member, at, &mut self.derived, changed, |_, _| Fate::Returns);
+            for member in Vec::from_iter(group.members.keys().copied()) {
+                group.take_messages(member, &mut self.derived, changed, |_, _| Fate::Returns);
             }
         }
     }
@@ -47,9 +46,9 @@ impl ShareGroups {
             keys.push(row::group_key(*id));
             keys.extend(members.keys().map(|member| row::member_key(*id, *member)));
             let open = open
-                .keys()
-                .filter(|it| split.holder(child, **it) == Some(child));
-            keys.extend(open.map(|position| row::open_key(*id, *position)));
+                .positions()
+                .filter(|it| split.holder(child, *it) == Some(child));
+            keys.extend(open.map(|position| row::open_key(*id, position)));
             let behind = group
                 .all_behind()
                 .filter(|(it, _)| split.child(child, it.as_str()) == child);

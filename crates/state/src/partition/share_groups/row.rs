@@ -10,7 +10,8 @@ use magpie_codec::{TopicFilter, TopicName};
 
 use super::ShareMemberId;
 use super::derived::Derived;
-use super::group::{Open, ShareGroup, ShareMember};
+use super::group::{ShareGroup, ShareMember};
+use super::open::Open;
 use crate::partition::table;
 use crate::wire::{
     Wire, layout, put_text, read, read_bool, read_filter, read_if, read_position, read_topic,
@@ -63,8 +64,8 @@ pub(super) fn keys(groups: &Groups) -> impl Iterator<Item = Vec<u8>> + '_ {
             .map(|member| member_key(group.id, *member));
         let open = group
             .open
-            .keys()
-            .map(|position| open_key(group.id, *position));
+            .positions()
+            .map(|position| open_key(group.id, position));
         let behind = group.order.iter().flat_map(|order| order.behind.keys());
         let behind = behind.map(|topic| behind_key(group.id, topic));
         [group_key(group.id)]
@@ -108,7 +109,7 @@ pub(super) fn value(groups: &Groups, key: &[u8]) -> Option<Vec<u8>> {
         }
         _ => {
             let position = read_position(&mut key).ok()?;
-            let open = group.open.get(&position)?;
+            let open = group.open.get(position)?;
             out.put_u8(open.published as u8);
             out.put_u8(open.qos as u8);
             out.put_u64_le(open.assigned);
@@ -156,9 +157,9 @@ pub(super) fn load(
             }
             loaded.is_paused = !value.is_empty() && read_bool(&mut value, "share member")?;
             derived.add_member(id, &loaded);
-            for (position, open) in &group.open {
+            for (position, open) in group.open.iter() {
                 if open.owner == Some(member) {
-                    own(&mut loaded, *position, open, derived);
+                    derived.put(&mut loaded, open.assigned, position);
                 }
             }
             group.members.insert(member, loaded);
@@ -179,7 +180,7 @@ pub(super) fn load(
             match owner {
                 Some(owner) => {
                     if let Some(member) = group.members.get_mut(&owner) {
-                        own(member, position, &open, derived);
+                        derived.put(member, assigned, position);
                     }
                 }
                 None => {
@@ -187,7 +188,7 @@ pub(super) fn load(
                     group.note_returned(derived);
                 }
             }
-            group.open.insert(position, open);
+            group.open.load(position, open);
             if let (Some(owner), false) = (owner, value.is_empty()) {
                 let topic = read_topic(&mut value, "open message")?.compact();
                 let order = group.order.get_or_insert_default();
@@ -204,13 +205,6 @@ pub(super) fn load(
         _ => return Err(DecodeError::new("row of a share group", "unknown")),
     }
     Ok(())
-}
-
-fn own(member: &mut ShareMember, position: Position, open: &Open, derived: &mut Derived) {
-    member.has.insert(position);
-    if let Some(at) = member.at {
-        derived.put(at, open.assigned, position, member.id);
-    }
 }
 
 fn read_key(key: &mut Bytes) -> Result<(u8, ShareGroupId), DecodeError> {

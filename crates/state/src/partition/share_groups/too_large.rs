@@ -3,6 +3,7 @@
 //! The group learns a member's limit when that member first declines a message. A declined message only moves to a member whose limit is
 //! higher or unknown, so it cannot circulate.
 
+use super::open::Open;
 use super::{ShareGroups, ShareMemberId, row};
 use crate::partition::Changed;
 use crate::{JoinId, Position};
@@ -38,8 +39,10 @@ impl ShareGroups {
             return false;
         };
         let member = group.members.get_mut(&join_id);
-        let Some(member) = member.filter(|it| it.at == Some(at) && it.has.contains(&position))
-        else {
+        let member = member.filter(|it| it.at == Some(at));
+        let open = group.open.get(position);
+        let open = open.filter(|it| it.owner == Some(join_id));
+        let (Some(member), Some(open)) = (member, open) else {
             // The member has moved to another connection, or no longer has the message.
             return false;
         };
@@ -54,21 +57,21 @@ impl ShareGroups {
         let next = others.min_by_key(|it| (it.at.is_none(), it.is_paused, it.has.len()));
         let next = next.map(|it| it.id);
         let next = next.and_then(|next| group.members.get_mut(&next));
-        let (Some(next), Some(open)) = (next, group.open.get_mut(&position)) else {
-            group.done(join_id, position, &mut self.derived, changed);
+        let Some(next) = next else {
+            group.done(join_id, &[position], &mut self.derived, changed);
             return true;
         };
-        self.derived.take(at, open.assigned, position, join_id);
-        (open.owner, open.qos, open.assigned) =
-            (Some(next.id), open.published.min(next.qos), index);
-        next.has.insert(position);
-        if let Some(at) = next.at {
-            self.derived.put(at, index, position, next.id);
-        }
+        let reassigned = Open {
+            owner: Some(next.id),
+            published: open.published,
+            qos: open.published.min(next.qos),
+            assigned: index,
+        };
+        group.open.insert(position, reassigned, changed);
+        self.derived.put(next, index, position);
         if let Some(member) = group.members.get_mut(&join_id) {
-            member.has.remove(&position);
+            self.derived.take(member, open.assigned, position);
         }
-        changed.insert(row::open_key(group.id, position));
         false
     }
 }

@@ -1,5 +1,6 @@
 //! Share groups: the assignment of messages, and their reassignment when members leave.
 
+mod checkpoints;
 mod in_order;
 mod model;
 mod pause;
@@ -102,6 +103,14 @@ impl Replica {
     fn assigned(&self, stream: NodeIncarnation) -> Vec<(u64, Position)> {
         let (assigned, _, has_more) = self.state.share_groups().assigned_to(stream, 0, usize::MAX);
         assert!(!has_more);
+        assert!(assigned.is_sorted_by_key(|it| (it.index, it.position, it.join_id)));
+        let mut after = 0;
+        let mut entries = assigned.chunk_by(|a, b| a.index == b.index).peekable();
+        while let Some(entry) = entries.next() {
+            let page = (entry.to_vec(), entry[0].index, entries.peek().is_some());
+            assert_eq!(self.groups().assigned_to(stream, after, 1), page);
+            after = entry[0].index;
+        }
         let loaded = self.reloaded();
         assert_eq!(
             loaded.share_groups().assigned_to(stream, 0, usize::MAX).0,

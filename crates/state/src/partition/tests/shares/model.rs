@@ -19,6 +19,8 @@ enum Step {
     Assign(usize, usize),
     /// A client finishes its nth message.
     Done(usize, usize),
+    /// Writes a checkpoint. With the flag, the replica then restarts from it.
+    Checkpoint(bool),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -30,7 +32,8 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (client.clone(), any::<bool>()).prop_map(|(client, tells)| Step::Part(client, tells)),
         1 => client.clone().prop_map(Step::EndSession),
         1 => (0..2_usize).prop_map(Step::EndStream),
-        6 => (1..4_usize, 0..4_usize).prop_map(|(count, from)| Step::Assign(count, from)),
+        2 => any::<bool>().prop_map(Step::Checkpoint),
+        6 => (1..8_usize, 0..4_usize).prop_map(|(count, from)| Step::Assign(count, from)),
         4 => (client, 0..4_usize).prop_map(|(client, nth)| Step::Done(client, nth)),
     ]
 }
@@ -194,6 +197,12 @@ impl Model {
                 }
             }
             Step::Assign(count, from) => self.assign(count, from),
+            Step::Checkpoint(restarts) => {
+                self.replica.write_checkpoint();
+                if restarts {
+                    self.replica.state = self.replica.reloaded();
+                }
+            }
             Step::Done(client, nth) => {
                 let mine = self
                     .messages
@@ -286,13 +295,18 @@ impl Model {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn every_message_is_assigned_to_one_member_or_queued(steps in prop::collection::vec(step(), 1..80)) {
+    fn every_message_is_assigned_to_one_member_or_queued(
+        steps in prop::collection::vec(step(), 1..80),
+        defers_checkpoints in any::<bool>(),
+    ) {
         let mut model = Model { replica: Replica::configured(), ..Model::default() };
+        model.replica.defers_checkpoints = defers_checkpoints;
         for step in &steps {
             model.run(step);
         }
+        model.replica.write_checkpoint();
     }
 }
