@@ -10,6 +10,7 @@
 //! | `give_up` | every node | ends the wait for missing files |
 //! | `fill` | the leader | fills the holes that await a backup |
 //! | `read` | any complete replica | serves pages and counts |
+//! | `kinds` | any node | selects the messages of a page by their properties |
 //! | `backwards` | any complete replica | chooses the series for a page backwards |
 //! | `export` | any complete replica | serves backups |
 
@@ -21,6 +22,7 @@ pub(crate) mod export;
 pub(crate) mod fill;
 mod give_up;
 mod handle;
+pub(crate) mod kinds;
 mod lead;
 pub mod maintain;
 pub mod read;

@@ -25,6 +25,7 @@ pub mod sinks;
 
 pub use history::completeness::HistoryRange;
 pub use history::fill::AwaitedPartition;
+pub use history::kinds::MessageKinds;
 pub use history::read::{
     HISTORY_AWAITED, HISTORY_LIMIT_MAX, HISTORY_SELECTIONS_MAX, HistoryPage, HistorySelection,
 };

@@ -42,8 +42,8 @@ pub use erasure::requests::PendingErasures;
 pub use magpie_archive::{
     AwaitedPartition, BlockingMessage, ErasureFilter, HISTORY_AWAITED, HISTORY_LIMIT_MAX,
     HISTORY_SELECTIONS_MAX, History, HistoryPage, HistoryRange, HistorySelection, HistoryUsage,
-    HistoryWindow, NewSink, SinkError, SinkStatus, SinkUpdate, Sinks, archived_of, entry_of,
-    expiry_of,
+    HistoryWindow, MessageKinds, NewSink, SinkError, SinkStatus, SinkUpdate, Sinks, archived_of,
+    entry_of, expiry_of,
 };
 pub use magpie_chats::{Hurry, MembershipOutcome, TopicMemberships};
 pub use magpie_control::{

@@ -6,6 +6,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use magpie_access::Scope::Backend;
 use magpie_broker::history::{Code, Failure, PageQuery};
+use magpie_cluster::MessageKinds;
 use magpie_codec::TopicName;
 use serde::{Deserialize, Serialize};
 
@@ -50,6 +51,13 @@ pub struct Params {
     /// Only notices of erasures, and the edits, deletes and quiet messages that name an id up to
     /// this one in a user property.
     pub amends_upto: Option<String>,
+    /// Leaves out reactions and other quiet messages, but no edit, delete or notice of an erasure.
+    pub without_quiet: Option<bool>,
+    /// Only messages with a user property of this name and `property_value`, and all edits, deletes
+    /// and notices of erasures.
+    pub property_name: Option<String>,
+    /// The value of the user property `property_name`.
+    pub property_value: Option<String>,
 }
 
 async fn list(
@@ -61,6 +69,9 @@ async fn list(
         after,
         from,
         amends_upto,
+        without_quiet,
+        property_name,
+        property_value,
     }): Query<Params>,
 ) -> Result<Response, ApiError> {
     // An unescaped `+` of a time's offset arrives as a space.
@@ -71,12 +82,24 @@ async fn list(
             it
         }
     });
+    if property_name.is_some() != property_value.is_some() {
+        let missing = match property_name {
+            Some(_) => "property_value",
+            None => "property_name",
+        };
+        let error = "property_name and property_value must be given together";
+        return Err(ApiError::bad_request(&error).field(missing));
+    }
     let query = PageQuery {
         limit,
         before,
         after,
         from,
         amends_upto,
+        kinds: MessageKinds {
+            without_quiet: without_quiet.unwrap_or(false),
+            property: property_name.zip(property_value),
+        },
     };
     let page = state
         .node()?
@@ -132,7 +155,7 @@ pub(super) mod schema {
     /// A page of a topic's history.
     #[cfg_attr(test, derive(schemars::JsonSchema))]
     pub(super) struct HistoryPage {
-        /// The messages. A page ends at about 2 MiB, so there may be fewer than the limit, or none, although more follow.
+        /// The messages. A page ends at about 2 MiB, and one with a filter after it has examined 10,000 messages. So there may be fewer than the limit, or none, although more follow.
         messages: Vec<HistoryMessage>,
         /// The `before` for the next page, or its `after` if the request had `after` or `from`; null on the last page.
         next: Option<String>,

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::completeness::{Completeness, HistoryRange};
+use super::kinds::MessageKinds;
 use super::repair::cursor_at;
 use super::window::HistoryWindow;
 use super::{History, backwards, blocking};
@@ -32,7 +33,7 @@ pub const HISTORY_SELECTIONS_MAX: usize = 1000;
 const REPLY_BYTES_MAX: usize = 2 << 20;
 /// A selection stops after this many entries, even if it hid or skipped them all.
 const VISITS_MAX: Size<u32> = Size::new(200_000, "history page", 5);
-/// In a search by sender or for amendments, an entry counts as one more visit per so many bytes.
+/// In a search by sender, by kind or for amendments, an entry counts as one more visit per so many bytes.
 const VISIT_BYTES: usize = 256;
 /// A selection for a chat list stops after this many entries beyond its limit, because a list has many selections.
 const CHAT_SKIPS_MAX: Size<u32> = Size::new(1000, "history page", 1);
@@ -86,6 +87,8 @@ pub struct HistorySelection {
     pub accepts_awaited: bool,
     /// Only the messages of this user. It needs data format 7.
     pub only_sender: Option<Text>,
+    /// The replica may leave out the messages of other kinds. One of release 0.6.0 does not.
+    pub kinds: MessageKinds,
 }
 
 /// The result of one selection.
@@ -144,6 +147,7 @@ impl HistorySelection {
             skips_ordinary: false,
             accepts_awaited: false,
             only_sender: None,
+            kinds: MessageKinds::default(),
         }
     }
 
@@ -172,6 +176,9 @@ impl HistorySelection {
             edits_of: self.edits_of.map(|it| it.0),
             mentions_of: self.mentions_of.as_deref().map(str::to_owned),
             skips_ordinary: self.skips_ordinary,
+            without_quiet: self.kinds.without_quiet,
+            property_name: self.kinds.property.as_ref().map(|it| it.0.clone()),
+            property_value: self.kinds.property.as_ref().map(|it| it.1.clone()),
         }
     }
 }
@@ -404,9 +411,11 @@ impl Reader {
             rules.iter().any(|it| it.keeps(entry, topic, self.now_ms))
         };
         let (mut block, mut count, mut visits) = (BlockWriter::default(), 0, 0);
+        let kinds = MessageKinds::of(wanted);
+        let is_search = wanted.skips_ordinary || kinds.is_filter();
         let visits_max = match wanted.is_for_chats {
             true => wanted.limit.min(HISTORY_LIMIT_MAX) + CHAT_SKIPS_MAX.get(),
-            false if wanted.skips_ordinary => VISITS_MAX.get().min(HISTORY_LIMIT_MAX),
+            false if is_search => VISITS_MAX.get().min(HISTORY_LIMIT_MAX),
             false => VISITS_MAX.get(),
         };
         let (mut last, mut has_edits, mut quiet) = (wanted.after.clone(), false, (0, 0));
@@ -415,7 +424,7 @@ impl Reader {
         let mut mentions = 0;
         let visit = |found: &Found<'_>| {
             visits += 1;
-            if only_sender.is_some() || wanted.skips_ordinary {
+            if only_sender.is_some() || is_search {
                 visits += (found.bytes() / VISIT_BYTES) as u32;
             }
             let topic = std::str::from_utf8(found.topic).ok();
@@ -454,9 +463,8 @@ impl Reader {
                 }
                 !(is_own || is_left_out || has_expired)
             });
-            if let Some((entry, topic)) = entry.zip(topic)
-                && is_kept(entry, topic)
-            {
+            let kept = entry.filter(|it| topic.is_some_and(|topic| is_kept(it, topic)));
+            if let Some(entry) = kept.filter(|it| kinds.admits_archived(&archived_of(it))) {
                 // Only a further message proves that another page follows.
                 let is_full = !wanted.only_count && block.bytes().len() >= self.bytes_left;
                 if count >= wanted.limit.min(HISTORY_LIMIT_MAX) || is_full {
@@ -477,7 +485,7 @@ impl Reader {
                         return ControlFlow::Break(cursor_at(found));
                     }
                 }
-            } else if entry.is_some_and(|it| !archived_of(it).is_qos0()) {
+            } else if kept.is_none() && entry.is_some_and(|it| !archived_of(it).is_qos0()) {
                 // The replicated floor lags behind the retention period. It promises nothing about
                 // QoS 0 messages, which may expire before the others of their topic.
                 completeness.floor = completeness.floor.max(Position(found.position));
@@ -520,7 +528,11 @@ impl Reader {
         let is_awaited = matches!(next, Err(magpie_history::Error::Incomplete))
             && self.awaited > 0
             && views.iter().all(|it| it.holes(expected).is_empty());
-        let next = if is_awaited { last } else { next? };
+        let mut next = if is_awaited { last } else { next? };
+        if is_search && wanted.is_newest_first && visits >= visits_max {
+            // The search has passed the oldest message. Another page would report a false gap.
+            next.take_if(|it| it.position <= completeness.floor.0);
+        }
         // The range that this page answers for. With a wildcard, each topic begins at the start of the selection.
         span.above = wanted.above;
         let end = next

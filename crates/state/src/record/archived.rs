@@ -193,12 +193,18 @@ impl<'a> Archived<'a> {
             || self.may_have(AmendmentKind::Delete.property())
     }
 
-    /// Decodes the properties only if this user property may be among them.
-    fn properties_with(&self, name: &str) -> Option<MessageProperties> {
-        if !self.may_have(name) {
+    /// Decodes its properties, if it has any.
+    #[must_use]
+    pub fn properties(&self) -> Option<MessageProperties> {
+        if self.flags & PROPERTIES == 0 {
             return None;
         }
         decode_properties(&mut Bytes::copy_from_slice(self.body)).ok()
+    }
+
+    /// Decodes the properties only if this user property may be among them.
+    fn properties_with(&self, name: &str) -> Option<MessageProperties> {
+        self.may_have(name).then(|| self.properties())?
     }
 
     /// The name is in the body if the user property is, and the search costs less than decoding.

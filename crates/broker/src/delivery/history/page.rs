@@ -1,6 +1,6 @@
 //! One page of a topic's history: backwards from the newest message or an id, or forwards from an id or a time.
 
-use magpie_cluster::{HistoryPage, HistorySelection, HistoryWindow};
+use magpie_cluster::{HistoryPage, HistorySelection, HistoryWindow, MessageKinds};
 use magpie_codec::{ERASED_PROPERTY, Message, TopicName};
 use magpie_state::{PartitionId, Position};
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,8 @@ pub struct PageQuery {
     pub from: Option<String>,
     /// Only the edits, deletes and quiet messages that may affect a message up to this id.
     pub amends_upto: Option<String>,
+    /// Only messages of these kinds.
+    pub kinds: MessageKinds,
 }
 
 /// A page of a topic's history.
@@ -129,6 +131,7 @@ impl Reader {
             .map(|id| self.position(id, partition, "amends_upto"))
             .transpose()?;
         selection.skips_ordinary = amended.is_some();
+        selection.kinds = query.kinds.clone();
         selection.is_newest_first = query.after.is_none() && query.from.is_none();
         let pages = self.read(partition, std::slice::from_ref(&selection)).await;
         let page = pages?.pop().unwrap_or_default();
@@ -146,6 +149,7 @@ impl Reader {
         let messages = page
             .messages
             .iter()
+            .filter(|it| query.kinds.admits(it.message.properties.as_deref()))
             .filter(|it| amended.is_none_or(|upto| self.amends(&it.message, partition, upto)))
             .map(|it| PageMessage::new(self.id(partition, it.position), it));
         Ok(Page {

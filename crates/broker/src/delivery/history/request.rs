@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use magpie_cluster::HistoryWindow;
+use magpie_cluster::{HistoryWindow, MessageKinds};
 use magpie_codec::{Message, TopicName};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -86,7 +86,7 @@ impl Request {
             ),
             _ => (
                 page(topic, &mut fields)?,
-                "a request to $history/TOPIC has limit, before, after, from and amends_upto",
+                "a request to $history/TOPIC has limit, before, after, from, amends_upto, without_quiet and property",
             ),
         };
         refuse_unknown(&fields, known)?;
@@ -219,6 +219,14 @@ fn page(topic: &str, fields: &mut Map<String, Value>) -> Result<Wanted, Failure>
         after: take(fields, "after", "a message id")?,
         from: from.map(|it| it.as_str().map_or_else(|| it.to_string(), str::to_owned)),
         amends_upto: take(fields, "amends_upto", "a message id")?,
+        kinds: MessageKinds {
+            without_quiet: take(fields, "without_quiet", "true or false")?.unwrap_or(false),
+            property: take(
+                fields,
+                "property",
+                "a list of two strings: a name and a value",
+            )?,
+        },
     };
     Ok(Wanted::Page(topic_name(topic)?, query))
 }

@@ -32,6 +32,12 @@ pub(super) struct ShowArgs {
     /// Only messages from this time on, the oldest first; such as 2026-01-31T12:00:00Z, or Unix milliseconds
     #[arg(long, value_name = "TIME")]
     from: Option<String>,
+    /// Leave out reactions and other quiet messages; edits, deletes and notices of erasures stay
+    #[arg(long)]
+    without_quiet: bool,
+    /// Only messages with this user property; edits, deletes and notices of erasures stay
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_property)]
+    property: Option<(String, String)>,
 }
 
 /// A page of `GET /messages/{topic}`. The messages stay JSON, so that `--json` prints all their fields.
@@ -93,6 +99,9 @@ impl ShowArgs {
                 after: all.next.clone().filter(|_| self.is_forward()),
                 from: self.from.clone(),
                 amends_upto: None,
+                without_quiet: self.without_quiet.then_some(true),
+                property_name: self.property.as_ref().map(|it| it.0.clone()),
+                property_value: self.property.as_ref().map(|it| it.1.clone()),
             };
             let page: Page = node.messages(&self.topic, &query).read_as()?;
             all.messages.extend(page.messages);
@@ -103,6 +112,11 @@ impl ShowArgs {
             }
         }
     }
+}
+
+fn parse_property(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
 }
 
 /// The start of a payload. The table escapes it.
