@@ -4,6 +4,7 @@
 extern crate magpie_terminal;
 
 mod backups;
+mod block_pool;
 mod check_config;
 mod command_line;
 mod completions;
@@ -25,9 +26,11 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 use magpie_bench::BenchArgs;
 use magpie_client_tools::{PubArgs, RrArgs, SubArgs, mark_values};
 
+use block_pool::BlockPool;
+
 /// Most messages are freed on another thread than the one that allocated them, which the system's allocator does slowly (ADR 40).
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: BlockPool<mimalloc::MiMalloc> = BlockPool::new(mimalloc::MiMalloc);
 
 /// A clustered MQTT broker, with its clients and tools.
 #[derive(Parser)]

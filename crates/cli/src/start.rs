@@ -83,7 +83,7 @@ fn serve(
     let connections_max = &mut config.broker.listener.max_connections;
     *connections_max = connections_max.saturating_add(in_memory_clients);
     let metrics = Metrics::install().map_err(|error| Error::Start(error.to_string()))?;
-    let collector = allocator::Collector::default();
+    let collector = allocator::Collector::new(config.cluster.memory_max);
     memory_limit::start_budget(&mut config, collector.clone())?;
     // With a delay, a busy node takes half as much memory again, and an idle one stays at its peak.
     mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
@@ -93,7 +93,7 @@ fn serve(
         .on_thread_park(move || for_workers.collect())
         .build()
         .map_err(|error| Error::Start(error.to_string()))?;
-    runtime.spawn(collector.visit_blocking_threads());
+    runtime.spawn(collector.run());
     let result = runtime.block_on(run_node(
         config,
         metrics,

@@ -113,6 +113,10 @@ pub(super) fn describe() {
         "The memory that the node may use; see memory_max. Absent if that is off."
     );
     describe_gauge!(
+        "magpie_memory_pool_bytes",
+        "Free buffers that the node keeps for reuse. They count as other memory in magpie_memory_used_bytes."
+    );
+    describe_gauge!(
         "magpie_memory_used_bytes",
         "Memory that counts against the limit, by part: state, messages, connections, kernel or other. The sum is measured, and the parts are estimates."
     );
