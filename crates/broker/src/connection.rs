@@ -27,6 +27,7 @@ mod oversized;
 mod pacing;
 mod pause;
 mod publishing;
+mod read_buffer;
 mod reading;
 mod replay;
 pub(crate) mod requester;

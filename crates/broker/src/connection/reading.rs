@@ -17,15 +17,13 @@ use tokio_util::io::poll_read_buf;
 
 use super::buffer_pool;
 use super::memory::{self, Intake};
+use super::read_buffer::{COPIED_BYTES_MAX, ReadBuffer};
 use super::{Driver, Opening, Pause};
 use crate::abandoned;
 use crate::limits::publish_rate::RateVerdict;
 use crate::limits::token_bucket::TokenBucket;
 use crate::memory::{Action, Pressure};
 use crate::packet_trace::From;
-
-/// An incomplete packet up to this size is copied into the next read's buffer. A larger one keeps its own buffer until it is complete.
-const COPIED_BYTES_MAX: usize = 16 * 1024;
 
 impl Driver {
     /// Reads once, and handles all complete packets. Returns whether it made progress.
@@ -57,33 +55,21 @@ impl Driver {
             self.is_stalled = true;
         }
         if self.is_stalled {
-            let mut buffer = std::mem::take(&mut self.unread);
-            self.decode(&mut buffer, now);
-            self.keep_unread(buffer);
+            let mut buffer = ReadBuffer::of(std::mem::take(&mut self.unread));
+            self.decode(&mut buffer.bytes, now);
+            self.unread = buffer.close();
             return true;
         }
         let bytes_max = memory::bytes_to_read(self, was_paused, pressure);
         if bytes_max == 0 {
             return false;
         }
-        let has_own_buffer = self.unread.len() > COPIED_BYTES_MAX;
-        let mut buffer = if has_own_buffer {
-            let mut own = std::mem::take(&mut self.unread);
-            own.reserve(buffer_pool::READ_BYTES);
-            own
-        } else {
-            let mut borrowed = buffer_pool::take_read();
-            borrowed.extend_from_slice(&self.unread);
-            borrowed
-        };
-        let mut limited = (&mut buffer).limit(bytes_max);
+        let announced = self.decoder.announced_bytes(&self.unread);
+        let mut buffer = ReadBuffer::open(&mut self.unread, announced, pressure.is_short());
+        let mut limited = (&mut buffer.bytes).limit(bytes_max);
         let bytes = match poll_read_buf(Pin::new(&mut self.socket), cx, &mut limited) {
             Poll::Pending => {
-                if has_own_buffer {
-                    self.unread = buffer;
-                } else {
-                    buffer_pool::give_read(buffer);
-                }
+                self.unread = buffer.close();
                 memory::note_read(self, 0);
                 return false;
             }
@@ -93,11 +79,11 @@ impl Driver {
                 0
             }
             Poll::Ready(Ok(bytes)) => {
-                self.decode(&mut buffer, now);
+                self.decode(&mut buffer.bytes, now);
                 bytes
             }
         };
-        self.keep_unread(buffer);
+        self.unread = buffer.close();
         memory::note_read(self, bytes);
         if memory::has_excessive_connect(self, pressure) {
             self.node.memory.note(Action::RefuseConnection, 1);
@@ -158,16 +144,6 @@ impl Driver {
             abandoned::after_reading(&mut self.socket, &mut self.unread, &self.handle, now);
         self.is_stalled |= !self.unread.is_empty();
         is_abandoned
-    }
-
-    /// Keeps the undecoded bytes. If they are few, they are copied and the buffer returns to the pool.
-    fn keep_unread(&mut self, buffer: BytesMut) {
-        if buffer.len() > COPIED_BYTES_MAX {
-            self.unread = buffer;
-            return;
-        }
-        self.unread = BytesMut::from(&buffer[..]);
-        buffer_pool::give_read(buffer);
     }
 
     fn decode(&mut self, buffer: &mut BytesMut, now: Instant) {
