@@ -29,11 +29,12 @@ impl PartitionIndex {
         let _ = self.tight.subscribe().wait_for(|it| *it).await;
     }
 
-    /// Marks the messages of a batch that do not fit, so that the partition rejects them.
-    pub(crate) fn admit(&self, append: &mut Append) {
+    /// Marks the messages of a batch that do not fit, so that the partition rejects them. Returns
+    /// whether there were any.
+    pub(crate) fn mark_refused(&self, append: &mut Append) -> bool {
         let mut admission = self.admission.lock();
         let Some(admission) = &mut *admission else {
-            return;
+            return false;
         };
         let followed = self.followed.lock();
         let refused = append.refuse_queueable(|request: IndexRequest<'_>| {
@@ -48,6 +49,7 @@ impl PartitionIndex {
             }
         });
         magpie_failpoint::case!("a full index refuses a message", refused > 0);
+        refused > 0
     }
 
     /// Compares the index with its ceiling. Returns the least pause before the next call.

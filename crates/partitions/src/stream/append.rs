@@ -2,11 +2,10 @@
 //!
 //! Local streams, remote streams and outboxes all pass through here. The state machine checks the sequence numbers.
 
+use bytes::Bytes;
 use magpie_failpoint::fail_point;
 use magpie_raft::{ProposeError, RaftGroup};
-use magpie_state::partition::{
-    Append, AppendAnswer, PartitionAnswer, PartitionCommand, PartitionState,
-};
+use magpie_state::partition::{Append, AppendAnswer, PartitionAnswer, PartitionState};
 use magpie_state::{DecodeError, NodeIncarnation, PartitionId, Record};
 
 use crate::index::PartitionIndex;
@@ -53,6 +52,18 @@ pub async fn propose_append(
     batch: proto::AppendBatch,
     done: impl FnOnce(Result<Appended, ProposeError>) + Send + 'static,
 ) {
+    propose_parts(group, index, stream, batch, &[], done).await;
+}
+
+/// As [`propose_append`], for a batch whose records continue in `parts`.
+pub(super) async fn propose_parts(
+    group: &RaftGroup<PartitionState>,
+    index: Option<&PartitionIndex>,
+    stream: NodeIncarnation,
+    batch: proto::AppendBatch,
+    parts: &[Bytes],
+    done: impl FnOnce(Result<Appended, ProposeError>) + Send + 'static,
+) {
     let proto::AppendBatch {
         seq,
         count,
@@ -60,7 +71,6 @@ pub async fn propose_append(
         records,
         ..
     } = batch;
-    fail_point!("leader.taken", [&records]);
     let mut append = Append {
         stream,
         seq,
@@ -68,10 +78,11 @@ pub async fn propose_append(
         count,
         records,
     };
-    if let Some(index) = index {
-        index.admit(&mut append);
+    let mut command = append.encode_with(parts);
+    fail_point!("leader.taken", [&append.records]);
+    if index.is_some_and(|index| index.mark_refused(&mut append)) {
+        command = append.encode_with(&[]);
     }
-    let command = PartitionCommand::Append(append.clone()).encode();
     let asked = group.clone();
     let done = move |outcome: Result<(u64, PartitionAnswer), ProposeError>| {
         done(outcome.map(|(index, answer)| Appended {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use magpie_failpoint::Size;
 use magpie_state::partition::{Attached, Outcome};
 use magpie_state::{ClientId, Position};
@@ -20,7 +20,8 @@ const _: () = assert!(BATCH_RECORDS <= magpie_state::RECORDS_PER_BATCH_MAX);
 
 pub(super) struct Batch {
     pub(super) seq: u64,
-    pub(super) records: Bytes,
+    /// The records, in parts that are joined only when the batch is sent.
+    pub(super) parts: Vec<Bytes>,
     pub(super) count: u32,
     pub(super) has_control: bool,
     pub(super) members: Vec<Member>,
@@ -74,27 +75,27 @@ impl Batch {
                 _bytes,
             });
             count += records.encoded.count();
-            parts.push(records.encoded.into_bytes());
+            parts.extend(records.encoded.into_parts());
         }
         if count == 0 {
             return None;
         }
-        let records = match <[Bytes; 1]>::try_from(parts) {
-            Ok([only]) => only,
-            Err(parts) => {
-                let mut joined = BytesMut::with_capacity(bytes);
-                parts.iter().for_each(|part| joined.extend_from_slice(part));
-                joined.freeze()
-            }
-        };
         Some(Self {
             seq,
-            records,
+            parts,
             count,
             has_control,
             members,
             sent: Instant::now(),
         })
+    }
+
+    /// The concatenated records.
+    pub(super) fn records(&self) -> Bytes {
+        match &self.parts[..] {
+            [only] => only.clone(),
+            parts => parts.concat().into(),
+        }
     }
 
     /// The client of each submission that was answered with [`Done::Unknown`].

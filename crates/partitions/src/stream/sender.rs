@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tonic::Streaming;
 
-use super::append::{Appended, PendingWill, propose_append};
+use super::append::{Appended, PendingWill, propose_parts};
 use super::batch::{Batch, Member};
 use super::overdue::Overdue;
 use super::refusals::MemoryRefusals;
@@ -265,7 +265,7 @@ impl Sender {
         let Some(batch) = Batch::take(self.next_seq, &mut self.waiting) else {
             return false;
         };
-        fail_point!("stream.batched", [&batch.records]);
+        fail_point!("stream.batched", [batch.records()]);
         // Nobody waits for this number.
         self.progress.send_if_modified(|it| {
             it.built = batch.seq;
@@ -278,16 +278,18 @@ impl Sender {
 
     async fn send(&mut self, link: &mut Link, at: usize) -> bool {
         let batch = &self.unanswered[at];
-        let message = proto::AppendBatch {
+        let mut message = proto::AppendBatch {
             partition: u32::from(self.partition.0),
             seq: batch.seq,
             count: batch.count,
             has_control: batch.has_control,
-            records: batch.records.clone(),
-            outbox_of: None,
+            ..Default::default()
         };
         match link {
-            Link::Remote { batches, .. } => batches.send(message).await.is_ok(),
+            Link::Remote { batches, .. } => {
+                message.records = batch.records();
+                batches.send(message).await.is_ok()
+            }
             Link::Local {
                 group,
                 index,
@@ -295,7 +297,7 @@ impl Sender {
                 ..
             } => {
                 let (seq, answers) = (message.seq, answers.clone());
-                propose_append(group, index.as_deref(), self.partitions.local, message, move |outcome| {
+                propose_parts(group, index.as_deref(), self.partitions.local, message, &batch.parts, move |outcome| {
                     let answer = match outcome {
                         Ok(Appended {
                             index,

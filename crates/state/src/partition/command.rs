@@ -286,6 +286,21 @@ layout! { struct QueuedMessage { topic, position } }
 layout! { struct RecordLimits { from_ms, bytes_max } }
 layout! { struct BackfillStep { stage, users, owners } }
 
+impl Append {
+    /// Adds `parts` to the records, and encodes the batch as a log entry, with a single copy. The
+    /// records are then a slice of that entry. [`count`](Self::count) must already include them.
+    pub fn encode_with(&mut self, parts: &[Bytes]) -> Bytes {
+        let bytes = self.records.len() + parts.iter().map(Bytes::len).sum::<usize>();
+        let mut out = BytesMut::with_capacity(bytes + 64);
+        out.put_u8(APPEND);
+        self.encode(&mut out);
+        parts.iter().for_each(|part| out.extend_from_slice(part));
+        let command = out.freeze();
+        self.records = command.slice(command.len() - bytes..);
+        command
+    }
+}
+
 impl PartitionCommand {
     /// Encodes the command as a log entry.
     #[must_use]

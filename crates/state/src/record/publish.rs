@@ -12,9 +12,9 @@ use magpie_codec::{
 use super::encoding::PUBLISH;
 use super::{Permit, PublishKey, Reach};
 use crate::wire::{
-    Decoded, Wire, put_bytes, put_some, put_text, read, read_bytes, read_client, read_epoch,
-    read_flags, read_if, read_packet_id, read_position, read_text, read_topic, read_u8, read_u32,
-    read_u64,
+    Decoded, Wire, put_bytes, put_count, put_some, put_text, read, read_bytes, read_client,
+    read_epoch, read_flags, read_if, read_packet_id, read_position, read_text, read_topic, read_u8,
+    read_u32, read_u64,
 };
 use crate::{ClientId, DecodeError, Epoch, Position};
 
@@ -375,6 +375,13 @@ impl Wire for Publish {
 
 #[inline]
 fn put_publish(head: &PublishHead<'_>, message: &Message, out: &mut impl BufMut) {
+    put_until_payload(head, message, out);
+    out.put_slice(&message.payload);
+}
+
+/// Writes all of a record but its payload, which is its end.
+#[inline]
+pub(super) fn put_until_payload(head: &PublishHead<'_>, message: &Message, out: &mut impl BufMut) {
     let PublishHead {
         client,
         epoch,
@@ -446,7 +453,7 @@ fn put_publish(head: &PublishHead<'_>, message: &Message, out: &mut impl BufMut)
     if let Some(properties) = &message.properties {
         encode_properties(properties, out);
     }
-    put_bytes(out, &message.payload);
+    put_count(out, message.payload.len());
 }
 
 /// The fields of a publish record that indexing needs, read without decoding the record.
