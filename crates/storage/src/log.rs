@@ -35,6 +35,7 @@ mod slots;
 mod space;
 mod spares;
 mod threads;
+mod write_buffer;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

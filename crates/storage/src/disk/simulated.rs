@@ -1,7 +1,7 @@
 //! A disk in memory that loses what was not synced, fills up, and fails when told to.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -345,6 +345,11 @@ impl DiskFile for SimulatedFile {
             .dirty
             .extend(start / PAGE_BYTES..end.div_ceil(PAGE_BYTES));
         Ok(())
+    }
+
+    fn write_vectored_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
+        let slices: Vec<&[u8]> = slices.iter().map(|slice| &**slice).collect();
+        self.write_at(&slices.concat(), offset)
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -9,16 +9,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use magpie_failpoint::fail_point;
 
 use super::IDLE_AFTER;
 use super::OpenLog;
 use super::group::{AnyRegister, Entry, Extent, Group, GroupCell, SegmentBytes};
 use super::queue::{Action, Operation, Work};
-use super::record::{HEADER_BYTES, Header, Kind, Position, encode, record_bytes};
+use super::record::{HEADER_BYTES, Header, Kind, Position, record_bytes};
 use super::segment::Segment;
 use super::slots::Slot;
 use super::space::Space;
+use super::write_buffer::WriteBuffer;
 use crate::error::Error;
 
 /// Writes are padded to a page boundary, so that the kernel need not read a partly written page first.
@@ -28,7 +30,7 @@ const BATCH_BYTES_MAX: usize = 8 << 20;
 const RESERVE_FRACTION: u32 = 16;
 /// The memory overhead of a cached entry: its slot in a deque that may be half empty, the allocator's header, unused capacity in its
 /// buffer, and the reference count.
-pub(super) const CACHED_ENTRY_BYTES: usize = 2 * size_of::<bytes::Bytes>() + 128;
+pub(super) const CACHED_ENTRY_BYTES: usize = 2 * size_of::<Bytes>() + 128;
 /// Entries older than this are cached only up to [`CACHED_BYTES_ALWAYS`]. Followers and tails have read them by then, and a moderate load
 /// should not take the memory that a heavy one needs.
 const CACHED_FOR: Duration = Duration::from_secs(5);
@@ -41,7 +43,7 @@ pub(super) struct Committer {
     segment: Arc<Segment>,
     /// The offset in the active segment at which `buffer` will be written.
     offset: u32,
-    buffer: Vec<u8>,
+    buffer: WriteBuffer,
     /// Everything before this position is durable. Each record carries it as its watermark.
     synced: Position,
     /// The highest watermark in any written record.
@@ -68,7 +70,7 @@ impl Committer {
             synced: Position::new(segment.number, offset),
             segment,
             offset,
-            buffer: Vec::new(),
+            buffer: WriteBuffer::default(),
             written_watermark: Position::default(),
             places: Vec::new(),
             cached: VecDeque::new(),
@@ -167,7 +169,7 @@ impl Committer {
     fn write_idle(&mut self, batch: &[Operation]) -> Result<(), Error> {
         self.encode_all(batch)?;
         if self.written_watermark < self.synced {
-            self.encode(record(Kind::Watermark, 0, 0, 0), &[])?;
+            self.encode(record(Kind::Watermark, 0, 0, 0), &Bytes::new())?;
         }
         self.write()
     }
@@ -210,20 +212,20 @@ impl Committer {
                 self.encode_if_some(Kind::Committed, group, value)?;
             }
             Action::Truncate(group, from, _) => {
-                self.encode(record(Kind::Truncate, group.id.0, *from, 0), &[])?;
+                self.encode(record(Kind::Truncate, group.id.0, *from, 0), &Bytes::new())?;
             }
             Action::Purge { group, purged, .. } => {
                 let header = record(Kind::Purge, group.id.0, purged.index, purged.term);
                 self.encode(header, &purged.note)?;
             }
             Action::Remove(group, _) => {
-                self.encode(record(Kind::Remove, group.id.0, 0, 0), &[])?;
+                self.encode(record(Kind::Remove, group.id.0, 0, 0), &Bytes::new())?;
             }
             Action::MoveRegisters(group, segment) => self.encode_registers(group, *segment)?,
             Action::Drop(first) => {
-                self.encode(record(Kind::Drop, 0, u64::from(*first), 0), &[])?;
+                self.encode(record(Kind::Drop, 0, u64::from(*first), 0), &Bytes::new())?;
             }
-            Action::Probe => self.encode(record(Kind::Watermark, 0, 0, 0), &[])?,
+            Action::Probe => self.encode(record(Kind::Watermark, 0, 0, 0), &Bytes::new())?,
             Action::Seal if self.shared.spares.count() > 0 => self.begin_segment()?,
             Action::Seal => {}
         }
@@ -254,7 +256,7 @@ impl Committer {
         &mut self,
         kind: Kind,
         group: &GroupCell,
-        value: Option<bytes::Bytes>,
+        value: Option<Bytes>,
     ) -> Result<(), Error> {
         match value {
             Some(bytes) => self.encode(record(kind, group.id.0, 0, 0), &bytes),
@@ -266,7 +268,7 @@ impl Committer {
     }
 
     /// Adds one record to the buffer. Starts the next segment first if this one cannot hold the record and a seal.
-    fn encode(&mut self, header: Header, payload: &[u8]) -> Result<(), Error> {
+    fn encode(&mut self, header: Header, payload: &Bytes) -> Result<(), Error> {
         let needed = record_bytes(payload.len()) + HEADER_BYTES;
         while self.end() as usize + needed > self.segment.bytes as usize {
             self.begin_segment()?;
@@ -281,12 +283,12 @@ impl Committer {
         Ok(())
     }
 
-    fn encode_at(&mut self, offset: u32, header: Header, payload: &[u8]) {
+    fn encode_at(&mut self, offset: u32, header: Header, payload: &Bytes) {
         let header = Header {
             watermark: self.synced,
             ..header
         };
-        encode(&mut self.buffer, self.segment.salt, offset, header, payload);
+        self.buffer.push(self.segment.salt, offset, header, payload);
     }
 
     fn end(&self) -> u32 {
@@ -298,7 +300,7 @@ impl Committer {
         // The successor is durable before the seal, so recovery knows that it must exist.
         let segment = self.shared.spares.first()?;
         let offset = self.end();
-        self.encode_at(offset, record(Kind::Seal, 0, 0, 0), &[]);
+        self.encode_at(offset, record(Kind::Seal, 0, 0, 0), &Bytes::new());
         self.write()?;
         self.sync()?;
         self.shared.segments.push(segment.clone());
@@ -319,8 +321,12 @@ impl Committer {
         let padded = end
             .next_multiple_of(PAGE_BYTES)
             .min(self.segment.bytes as usize);
-        self.buffer.resize(padded - self.offset as usize, 0);
-        while let Err(error) = self.segment.write_at(&self.buffer, u64::from(self.offset)) {
+        self.buffer.pad_to(padded - self.offset as usize);
+        let offset = u64::from(self.offset);
+        while let Err(error) = self
+            .segment
+            .write_vectored_at(&mut self.buffer.slices(), offset)
+        {
             // No record in the buffer has been acknowledged, so the write can be retried when the disk has space again.
             if !error.is_shortage() || self.shared.queue.is_closed() {
                 return Err(error);
@@ -539,7 +545,7 @@ fn record(kind: Kind, group: u32, index: u64, term: u64) -> Header {
 }
 
 /// The payloads of a batch's entries, on which fail points match.
-fn payloads(batch: &[Operation]) -> impl Iterator<Item = &bytes::Bytes> {
+fn payloads(batch: &[Operation]) -> impl Iterator<Item = &Bytes> {
     let entries = batch
         .iter()
         .filter_map(|operation| match &operation.action {

@@ -91,8 +91,13 @@ pub(super) fn record_bytes(payload_bytes: usize) -> usize {
     (HEADER_BYTES + payload_bytes).next_multiple_of(ALIGN)
 }
 
-/// Appends a record that will lie at `offset` of the segment with this salt.
-pub(super) fn encode(buffer: &mut Vec<u8>, salt: u64, offset: u32, header: Header, payload: &[u8]) {
+/// The header of a record that will lie at `offset` of the segment with this salt.
+pub(super) fn encode_header(
+    salt: u64,
+    offset: u32,
+    header: Header,
+    payload: &[u8],
+) -> [u8; HEADER_BYTES] {
     debug_assert!(payload.len() <= PAYLOAD_BYTES_LIMIT);
     let mut bytes = [0; HEADER_BYTES];
     bytes[4..8].copy_from_slice(&crc32fast::hash(payload).to_le_bytes());
@@ -104,9 +109,14 @@ pub(super) fn encode(buffer: &mut Vec<u8>, salt: u64, offset: u32, header: Heade
     bytes[32..40].copy_from_slice(&header.watermark.0.to_le_bytes());
     let checksum = header_checksum(salt, offset, &bytes);
     bytes[..4].copy_from_slice(&checksum.to_le_bytes());
+    bytes
+}
 
+/// Appends a whole record.
+#[cfg(test)]
+pub(super) fn encode(buffer: &mut Vec<u8>, salt: u64, offset: u32, header: Header, payload: &[u8]) {
     let end = buffer.len() + record_bytes(payload.len());
-    buffer.extend_from_slice(&bytes);
+    buffer.extend_from_slice(&encode_header(salt, offset, header, payload));
     buffer.extend_from_slice(payload);
     buffer.resize(end, 0);
 }

@@ -4,7 +4,7 @@
 //! checksum. Records follow from [`DATA_START`] on.
 
 use std::collections::VecDeque;
-use std::io;
+use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -58,6 +58,15 @@ impl Segment {
 
     pub(super) fn write_at(&self, bytes: &[u8], offset: u64) -> Result<(), Error> {
         let written = self.file.read().write_at(bytes, offset);
+        written.map_err(Error::io("write", &self.path))
+    }
+
+    pub(super) fn write_vectored_at(
+        &self,
+        slices: &mut [IoSlice<'_>],
+        offset: u64,
+    ) -> Result<(), Error> {
+        let written = self.file.read().write_vectored_at(slices, offset);
         written.map_err(Error::io("write", &self.path))
     }
 
