@@ -24,7 +24,8 @@ use tower::service_fn;
 use super::directory::Directory;
 use super::identity::{Credentials, Identity};
 use super::serve::{
-    CONNECTION_WINDOW_BYTES, KEEP_ALIVE_EVERY, KEEP_ALIVE_WITHIN, STREAM_WINDOW_BYTES,
+    CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, KEEP_ALIVE_EVERY, KEEP_ALIVE_WITHIN,
+    STREAM_WINDOW_BYTES,
 };
 use super::tls::NodeTls;
 use dialler::{CONNECT_WITHIN, Dialler};
@@ -267,6 +268,7 @@ impl Channels {
         let channel = Endpoint::from_static("http://peer")
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .max_frame_size(FRAME_BYTES_MAX)
             .http2_keep_alive_interval(KEEP_ALIVE_EVERY)
             .keep_alive_timeout(KEEP_ALIVE_WITHIN)
             .keep_alive_while_idle(true)

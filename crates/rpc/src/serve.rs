@@ -24,6 +24,9 @@ use super::tls::NodeTls;
 pub(super) const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 /// HTTP/2 flow control window of one connection.
 pub(super) const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+/// The largest HTTP/2 frame that a node accepts. Each frame takes a write of its own, but pings and
+/// other streams wait for the frame that is being written.
+pub(super) const FRAME_BYTES_MAX: u32 = 128 << 10;
 /// The interval of HTTP/2 keep-alive pings.
 pub(super) const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(2);
 /// A connection is closed if a ping is not acknowledged within this time.
@@ -53,6 +56,7 @@ pub async fn serve(
     let server = Server::builder()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_frame_size(FRAME_BYTES_MAX)
         .http2_keepalive_interval(Some(KEEP_ALIVE_EVERY))
         .http2_keepalive_timeout(Some(KEEP_ALIVE_WITHIN))
         .max_concurrent_streams(STREAMS_MAX)
