@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ApiKey, Ban, BanTarget, Limits, PasswordHash, Rule, RuleId, ScramVerifier, User};
+use crate::{
+    ApiKey, Ban, BanTarget, Limits, PasswordHash, Revocation, Rule, RuleId, ScramVerifier, User,
+};
 
 /// A change to the tables. It is safe to retry, because its response may get lost.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,6 +107,24 @@ pub enum Change {
     RemoveApiKey {
         /// The name of the key.
         name: String,
+    },
+    /// Revokes a user's tokens. An existing revocation only moves forward. Since data format 8.
+    RevokeTokens {
+        /// The user name in the tokens.
+        user: String,
+        /// The times of the revocation.
+        revocation: Revocation,
+    },
+    /// Removes the revocations that have ended, and moves those that a wrong clock has put into the
+    /// future to the present. Since data format 8.
+    TidyRevocations {
+        /// The revision of the tables before the times were read. At any other revision, nothing
+        /// changes, because a newer revocation would seem to lie in the future.
+        revision: u64,
+        /// The earlier reading of cluster time, in Unix milliseconds.
+        earlier_ms: u64,
+        /// The later reading.
+        later_ms: u64,
     },
 }
 

@@ -18,18 +18,22 @@ pub struct Limits {
     /// The number of sessions that the user may have in the whole cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user_sessions_max: Option<u32>,
+    /// Whether the quotas of history rules do not apply. Since data format 8.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub history_exempt: bool,
 }
 
 /// The packet sizes that can be set.
 const PACKET_SIZES: std::ops::RangeInclusive<u32> = 1 << 10..=8 << 20;
 
 impl Limits {
-    /// Disables all limits.
+    /// Disables all limits except the history quotas.
     pub const EXEMPT: Self = Self {
         publish_rate: Some(0),
         publish_bytes_rate: Some(0),
         max_packet_size: Some(0),
         user_sessions_max: Some(0),
+        history_exempt: false,
     };
 
     /// Whether no limit is overridden.

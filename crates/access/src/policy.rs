@@ -132,6 +132,13 @@ impl Policy {
         self.ban(&BanTarget::Key(key), now_ms)
     }
 
+    /// Whether a token of this user with this `iat` is revoked at `now_ms`.
+    #[must_use]
+    pub fn is_revoked(&self, user: &str, issued_s: Option<u64>, now_ms: u64) -> bool {
+        let revocation = self.tables.revocation(user);
+        revocation.is_some_and(|it| it.refuses(issued_s, now_ms))
+    }
+
     fn ban(&self, target: &BanTarget, now_ms: u64) -> Option<&Ban> {
         let ban = self.tables.bans.get(target)?;
         ban.holds(now_ms).then_some(ban)

@@ -1,4 +1,4 @@
-//! The tables as rows of a checkpoint or snapshot: one for each user, rule, ban and API key.
+//! The tables as rows of a checkpoint or snapshot: one for each user, rule, ban, revocation and API key.
 
 use std::sync::Arc;
 
@@ -19,6 +19,8 @@ pub enum Key {
     Ban(BanTarget),
     /// An API key, by name. Since data format 4.
     ApiKey(String),
+    /// A revocation of tokens, by user name. Since data format 8.
+    Revocation(String),
 }
 
 /// The row is not in a format that this version or an earlier one writes.
@@ -33,6 +35,7 @@ mod kind {
     pub(super) const RULE: u8 = b'r';
     pub(super) const BAN: u8 = b'b';
     pub(super) const API_KEY: u8 = b'k';
+    pub(super) const REVOCATION: u8 = b't';
 }
 
 #[derive(Serialize, Deserialize)]
@@ -53,6 +56,7 @@ impl Key {
             Self::Rule(RuleId(id)) => with(kind::RULE, &id.to_be_bytes()),
             Self::Ban(target) => with(kind::BAN, target.to_string().as_bytes()),
             Self::ApiKey(name) => with(kind::API_KEY, name.as_bytes()),
+            Self::Revocation(user) => with(kind::REVOCATION, user.as_bytes()),
         }
     }
 
@@ -72,6 +76,7 @@ impl Key {
             }
             kind::BAN => Ok(Self::Ban(text()?.parse().map_err(|_| RowError)?)),
             kind::API_KEY => Ok(Self::ApiKey(text()?.to_owned())),
+            kind::REVOCATION => Ok(Self::Revocation(text()?.to_owned())),
             _ => Err(RowError),
         }
     }
@@ -83,12 +88,14 @@ impl Tables {
         let counters = (self.now.revision > 0).then_some(Key::Counters);
         let users = self.now.users.iter();
         let bans = self.now.bans.iter();
+        let revocations = self.now.revocations.iter();
         counters
             .into_iter()
             .chain(users.map(|(name, _)| Key::User(name.clone())))
             .chain(self.now.rules.keys().map(|id| Key::Rule(*id)))
             .chain(bans.map(|(target, _)| Key::Ban(target.clone())))
             .chain(self.now.api_keys.keys().cloned().map(Key::ApiKey))
+            .chain(revocations.map(|(user, _)| Key::Revocation(user.clone())))
     }
 
     /// The current value of a row, or `None` if the row does not exist.
@@ -106,6 +113,7 @@ impl Tables {
             Key::Rule(id) => self.now.rules.get(id).map(to_json),
             Key::Ban(target) => self.now.bans.get(target).map(to_json),
             Key::ApiKey(name) => self.now.api_keys.get(name).map(|key| to_json(&**key)),
+            Key::Revocation(user) => self.now.revocations.get(user).map(to_json),
         }
     }
 
@@ -126,6 +134,9 @@ impl Tables {
             }
             Key::Rule(id) => {
                 Arc::make_mut(&mut self.now.rules).insert(id, from_json(value)?);
+            }
+            Key::Revocation(user) => {
+                self.now.revocations.insert(user, from_json(value)?);
             }
             Key::Ban(target) => self.put_ban(target, from_json(value)?),
             Key::ApiKey(name) => {

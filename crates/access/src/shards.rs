@@ -52,6 +52,26 @@ impl<K: Ord + Hash + Clone, V: Clone> Shards<K, V> {
         self.shards.iter().flat_map(|shard| shard.iter())
     }
 
+    /// Whether neither map has changed since one was cloned from the other.
+    pub(crate) fn is_clone_of(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.shards, &other.shards)
+    }
+
+    /// The keys that `older` lacks, or has with another value. Shards that both share are skipped.
+    pub(crate) fn changed_since<'a>(&'a self, older: &'a Self) -> impl Iterator<Item = &'a K>
+    where
+        V: PartialEq,
+    {
+        let pairs = self.shards.iter().zip(older.shards.iter());
+        let copied = pairs.filter(|(new, old)| !Arc::ptr_eq(new, old));
+        copied.flat_map(|(new, old)| {
+            let changed = new
+                .iter()
+                .filter(|(key, value)| old.get(*key) != Some(*value));
+            changed.map(|(key, _)| key)
+        })
+    }
+
     /// Returns up to `limit` entries that follow `after`, in key order.
     pub(crate) fn page(&self, after: Option<&K>, limit: usize) -> Vec<(&K, &V)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);

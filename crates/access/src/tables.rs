@@ -6,7 +6,9 @@ use std::sync::Arc;
 use crate::ban::REASON_BYTES_MAX;
 use crate::name::check_name;
 use crate::shards::Shards;
-use crate::{ApiKey, Ban, BanTarget, Change, Changed, Error, Key, Rule, RuleId, User, UserIs};
+use crate::{
+    ApiKey, Ban, BanTarget, Change, Changed, Error, Key, Revocation, Rule, RuleId, User, UserIs,
+};
 
 /// The maximum number of users in a cluster. A further one is refused with [`Error::Full`].
 pub const USERS_MAX: usize = 1_000_000;
@@ -15,7 +17,7 @@ pub const RULES_MAX: usize = 10_000;
 /// The maximum number of bans in a cluster. At the limit, existing ones can still be changed.
 pub const BANS_MAX: usize = 100_000;
 
-/// Users, rules, bans and API keys. Equal on all nodes that applied the same changes.
+/// Users, rules, bans, revocations and API keys. Equal on all nodes that applied the same changes.
 #[derive(Debug, Default)]
 pub struct Tables {
     pub(crate) now: Snapshot,
@@ -31,6 +33,8 @@ pub struct Snapshot {
     pub(crate) users: Shards<String, Arc<User>>,
     pub(crate) rules: Arc<BTreeMap<RuleId, Rule>>,
     pub(crate) bans: Shards<BanTarget, Ban>,
+    /// By user name.
+    pub(crate) revocations: Shards<String, Revocation>,
     /// The number of banned networks per address family and prefix length.
     pub(crate) networks: Arc<BTreeMap<(bool, u8), usize>>,
     pub(crate) api_keys: Arc<BTreeMap<String, Arc<ApiKey>>>,
@@ -45,11 +49,12 @@ impl Tables {
         self.now.revision
     }
 
-    /// The numbers of users, rules and bans.
+    /// The numbers of users, rules, and bans and revocations together.
     #[must_use]
     pub fn counts(&self) -> (usize, usize, usize) {
         let now = &self.now;
-        (now.user_count(), now.rules.len(), now.ban_count())
+        let lockouts = now.ban_count() + now.revocation_count();
+        (now.user_count(), now.rules.len(), lockouts)
     }
 
     /// Takes a snapshot of the current tables.
@@ -116,6 +121,19 @@ impl Tables {
             Change::AddApiKey { key } => self.add_api_key(key, touched),
             Change::SetApiKey { key } => self.set_api_key(key, touched),
             Change::RemoveApiKey { name } => Ok(self.remove_api_key(name, touched)),
+            Change::RevokeTokens { user, revocation } => {
+                self.revoke_tokens(user, revocation, touched)
+            }
+            Change::TidyRevocations {
+                revision,
+                earlier_ms,
+                later_ms,
+            } => {
+                if revision == self.now.revision {
+                    self.tidy_revocations(earlier_ms, later_ms, touched);
+                }
+                Ok(Changed::Done)
+            }
         };
         if touched.len() > before {
             self.now.revision += 1;

@@ -124,6 +124,8 @@ routes! {
     fn unsubscribe_user(name, filter) = DELETE "/users/{name}/subscriptions/{filter}"
         => user_subscriptions::ChangeReport;
     fn erase_user(name) = DELETE "/users/{name}/data", query: erase::Params => erase::Erased;
+    fn revoke_tokens(name) = DELETE "/users/{name}/tokens", query: tokens::Params
+        => tokens::RevokedTokens;
 
     fn rules() = GET "/acl", query: acl::Params => acl::RuleList;
     fn add_rule() = POST "/acl", body: acl::NewRule => Value;

@@ -48,6 +48,7 @@ pub mod sinks;
 pub mod status;
 pub mod subscriptions;
 pub mod target;
+pub mod tokens;
 pub mod top;
 pub(crate) mod topic_tree;
 pub(crate) mod topics;
@@ -129,6 +130,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
             join(&[
                 users::routes,
                 devices::routes,
+                tokens::routes,
                 memberships::routes,
                 chats::routes,
                 user_subscriptions::routes,

@@ -23,6 +23,7 @@ use crate::api::settings::InstalledQuery;
 use crate::api::settings::lockout::CensusQuery;
 use crate::api::status::StatusQuery;
 use crate::api::subscriptions::{SubscriptionCountsQuery, SubscriptionsQuery};
+use crate::api::tokens::CloseRevokedQuery;
 use crate::api::top::TopQuery;
 use crate::api::topic_tree::TopicTreeQuery;
 use crate::api::topics::FiltersQuery;
@@ -50,6 +51,7 @@ async fn answer(state: &State, kind: &str, query: &[u8]) -> Result<Vec<u8>, Quer
         CensusQuery::KIND => run::<CensusQuery>(state, query).await,
         ChangeSubscriptionQuery::KIND => run::<ChangeSubscriptionQuery>(state, query).await,
         ClientsQuery::KIND => run::<ClientsQuery>(state, query).await,
+        CloseRevokedQuery::KIND => run::<CloseRevokedQuery>(state, query).await,
         ConnectedReceiversQuery::KIND => run::<ConnectedReceiversQuery>(state, query).await,
         DisconnectsQuery::KIND => run::<DisconnectsQuery>(state, query).await,
         DrainCommand::KIND => run::<DrainCommand>(state, query).await,

@@ -268,6 +268,7 @@ impl Authenticator {
             expires_at: None,
             by: By::Anonymous,
             extras: Extras::default(),
+            issued_s: None,
             mark: 0,
         })
     }

@@ -249,6 +249,7 @@ impl Answer {
             by: By::Http,
             extras: Extras::read(self.subscriptions.as_ref(), self.limits.as_ref(), &subject),
             subject,
+            issued_s: None,
             mark: 0,
         })
     }

@@ -41,6 +41,8 @@ pub struct Identity {
     pub subject: Subject,
     /// When its credentials expire, which ends the connection.
     pub expires_at: Option<SystemTime>,
+    /// The `iat` of its token, in Unix seconds.
+    pub issued_s: Option<u64>,
     /// The authenticator that accepted it.
     pub by: By,
     /// Its automatic subscriptions and limits.
@@ -86,6 +88,7 @@ impl Identity {
             expires_at: None,
             by,
             extras: Extras::limited(user.limits),
+            issued_s: None,
             mark: Self::mark_of(user),
         }
     }
@@ -97,6 +100,7 @@ impl Identity {
             subject: Subject::user(username, client_id),
             expires_at: None,
             by: By::Certificate,
+            issued_s: None,
             mark: 0,
         }
     }
@@ -115,6 +119,13 @@ impl Identity {
         }
         user.limits.hash(&mut hasher);
         hasher.finish()
+    }
+
+    /// Whether the client has authenticated with a token that is revoked at `now_ms`.
+    #[must_use]
+    pub fn is_revoked(&self, policy: &Policy, now_ms: u64) -> bool {
+        let user = self.subject.username.as_deref();
+        self.by == By::Jwt && user.is_some_and(|it| policy.is_revoked(it, self.issued_s, now_ms))
     }
 
     /// Whether the identity is still valid under a newer policy: a user of the cluster must exist and be unchanged.

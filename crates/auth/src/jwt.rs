@@ -173,6 +173,11 @@ impl Jwt {
         subject.own_rules = own_rules.map_err(|error| Fault::new(error.why, error.detail))?;
         Ok(Identity {
             expires_at: self.expiry(claims)?,
+            // Only a revocation reads it, so an invalid value is no reason to refuse the token.
+            issued_s: claims
+                .get("iat")
+                .and_then(Value::as_f64)
+                .map(|it| it as u64),
             by: By::Jwt,
             extras: Extras::read(
                 claims.get(&self.subscriptions),

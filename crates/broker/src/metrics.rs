@@ -89,7 +89,7 @@ pub(crate) struct Tally {
 
 /// Every value of [`cause_name`]. Their counters are registered at startup, because an alert on an increase misses a series that begins with its
 /// first event.
-const CAUSES: [&str; 18] = [
+const CAUSES: [&str; 19] = [
     "client",
     "lost",
     "connect_timeout",
@@ -105,6 +105,7 @@ const CAUSES: [&str; 18] = [
     "banned",
     "not_authorized",
     "certificate_revoked",
+    "token_revoked",
     "rate_too_high",
     "memory",
     "evicted",
@@ -312,6 +313,7 @@ pub(crate) fn cause_name(cause: CloseCause) -> &'static str {
         CloseCause::Evicted(Eviction::Banned) => "banned",
         CloseCause::Evicted(Eviction::NotAuthorized) => "not_authorized",
         CloseCause::Evicted(Eviction::CertificateRevoked) => "certificate_revoked",
+        CloseCause::Evicted(Eviction::TokenRevoked) => "token_revoked",
         CloseCause::Evicted(Eviction::RateTooHigh) => "rate_too_high",
         CloseCause::Evicted(Eviction::MemoryShort) => "memory",
         CloseCause::Evicted(_) => "evicted",

@@ -371,6 +371,12 @@ impl Node {
             .await
     }
 
+    /// Closes the user's connections whose tokens are revoked, and counts them.
+    pub fn close_revoked(&self, user: &str) -> usize {
+        let shared = &self.0.shared;
+        revocation::count_revoked(&shared.access, &shared.clients.registry, user)
+    }
+
     /// Adds, changes or removes a subscription for a user's clients on this node, or for the client `only`. The result omits clients that are closing
     /// or do not respond within two seconds.
     pub async fn change_subscription(

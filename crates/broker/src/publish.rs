@@ -57,7 +57,7 @@ use scheduled::Delay;
 pub(crate) use strict_order::StrictOrder;
 
 /// The user property that carries the publisher's idempotency key.
-const KEY_PROPERTY: &str = "magpie-key";
+pub(crate) const KEY_PROPERTY: &str = "magpie-key";
 
 /// The memory that the task of a check counts for.
 const CHECK_BYTES: usize = 4096;
@@ -129,6 +129,8 @@ pub(crate) struct Outgoing {
     /// The message as the client sent it, if its check has changed it.
     pub(crate) original: Option<Arc<Message>>,
     pub(crate) purpose: Purpose,
+    /// Whether history quotas do not apply to its sender.
+    pub(crate) is_exempt: bool,
 }
 
 /// The way in which the partition handles a message.
@@ -329,6 +331,7 @@ impl Publisher {
         if outgoing.original.is_some() && !cluster.allows(Version::REPLACED_PAYLOADS) {
             outgoing.original = None;
         }
+        outgoing.is_exempt = outgoing.is_exempt && cluster.allows(Version::HISTORY_EXEMPTIONS);
         if !outgoing.is_direct(cluster) {
             let partition = cluster.partition_of(&outgoing.message.topic);
             if outgoing.retain && !matches!(outgoing.purpose, Purpose::Scheduled(_)) {
@@ -370,6 +373,7 @@ impl Publisher {
             check: _,
             original: _,
             purpose: _,
+            is_exempt,
         } = outgoing;
         let samplers = self.deliverer.samplers();
         if samplers.is_on() {
@@ -378,7 +382,7 @@ impl Publisher {
         let found = self.deliverer.find_routed(&message.topic, cluster);
         compact(&mut message, &found);
         if found.routes.stores_qos0 && qos == QoS::AtMostOnce {
-            self.store_qos0(cluster, found.partition, retain, &message);
+            self.store_qos0(cluster, found.partition, retain, is_exempt, &message);
         }
         let published = Published::new(
             &cluster.clock,
@@ -444,6 +448,7 @@ impl Publisher {
                 .filter(|_| dedup.is_some() || key.is_some())
                 .map(retry_digest),
             published_ms: self.published_ms,
+            is_exempt: outgoing.is_exempt,
             condition: match outgoing.purpose {
                 Purpose::Amends(upto) => Some(Condition::Verified(upto)),
                 Purpose::Plain | Purpose::Scheduled(_) => None,

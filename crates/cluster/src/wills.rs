@@ -1,7 +1,7 @@
 //! Decides whether a due will is published.
 //!
-//! It needs the same permission as a scheduled message. But a ban stops only a post to a chat:
-//! without its status will, a banned device would appear to be online for ever.
+//! It needs the same permission as a scheduled message. But a ban or a revoked token stops only a
+//! post to a chat: without its status will, the device would appear to be online for ever.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -50,7 +50,8 @@ impl Wills {
         }
         let checked = permission::check(&self.access, &self.memberships, &due).await?;
         let all = checked.into_iter().zip(&due);
-        let decisions = Vec::from_iter(all.map(|(it, (_, will))| self.allows(it, will)));
+        let decisions =
+            Vec::from_iter(all.map(|(it, (permit, will))| self.allows(it, *permit, will)));
         let decisions = stream::iter(decisions).buffered(READS_MAX).boxed();
         let mut allowed: Vec<_> = Option::from_iter(decisions.collect::<Vec<_>>().await)?;
         if let Some(denied) = allowed.iter().position(|it| !it) {
@@ -66,12 +67,20 @@ impl Wills {
         Some(allowed)
     }
 
-    async fn allows(&self, permission: Permission, will: &Publish) -> Option<bool> {
+    async fn allows(&self, permission: Permission, permit: Permit, will: &Publish) -> Option<bool> {
         match permission {
-            Permission::Granted => Some(true),
-            Permission::LockedOut => Box::pin(self.is_status(will)).await,
+            Permission::Granted if !self.is_revoked(permit, will) => Some(true),
+            Permission::Granted | Permission::LockedOut => Box::pin(self.is_status(will)).await,
             Permission::Denied => Some(false),
         }
+    }
+
+    /// Whether the user's tokens were revoked after the CONNECT, whose time the will still has.
+    fn is_revoked(&self, permit: Permit, will: &Publish) -> bool {
+        let policy = Arc::clone(&self.access.policy().borrow());
+        let connected_s = Some(will.published_ms / 1000);
+        let user = will.user().filter(|_| permit != Permit::User);
+        user.is_some_and(|it| policy.is_revoked(it, connected_s, self.access.ban_time_ms()))
     }
 
     /// Whether the will is no post to a chat. A status topic can have members too, who follow it.

@@ -20,6 +20,8 @@ use crate::this_node::ThisNode;
 
 /// A confirmation may wait for an earlier one. Each takes up to three round trips, and a commit two.
 const COMMITS_PER_CONFIRMATION: u32 = 3;
+/// How often the leader looks for revocations that have ended, or that lie in the future.
+const TIDY_EVERY: Duration = Duration::from_secs(5);
 
 /// Users, ACL rules and bans. Cheap to clone.
 #[derive(Clone)]
@@ -67,6 +69,42 @@ impl Access {
         self.node.stop.run_until_cancelled(confirming).await;
     }
 
+    /// No node serves clients with a policy that is older than this.
+    pub fn policy_age_max(&self) -> Duration {
+        self.node.config.lease()
+    }
+
+    /// Tidies the revocations of tokens whenever this node leads, until it stops.
+    pub(crate) async fn keep_revocations_tidy(self) {
+        let tidying = async {
+            loop {
+                magpie_task::tick(TIDY_EVERY).await;
+                if let Some(change) = self.tidying() {
+                    // If it fails, the next round derives it again.
+                    let _ = self.control.propose(ControlCommand::Access(change)).await;
+                }
+            }
+        };
+        self.node.stop.run_until_cancelled(tidying).await;
+    }
+
+    fn tidying(&self) -> Option<Change> {
+        let clock = self.node.groups.clock();
+        if !self.node.groups.control()?.is_leader() || !clock.is_agreed() {
+            return None;
+        }
+        // This is read before the clock, so none of its revocations is newer than those readings.
+        let policy = Arc::clone(&self.policy.borrow());
+        let earlier_ms = clock.earlier_ms();
+        let later_ms = clock.later_ms();
+        let is_needed = policy.tables().has_untidy_revocations(earlier_ms, later_ms);
+        is_needed.then(|| Change::TidyRevocations {
+            revision: policy.revision(),
+            earlier_ms,
+            later_ms,
+        })
+    }
+
     /// Watches the newest locally applied policy.
     pub fn policy(&self) -> watch::Receiver<Arc<Policy>> {
         self.policy.subscribe()
@@ -96,7 +134,8 @@ impl Access {
         })
     }
 
-    /// Whether the ceiling of memory applies to a change. Bans, and rules that deny, must always work.
+    /// Whether the ceiling of memory applies to a change. Bans, revocations and rules that deny
+    /// must always work.
     fn adds_rows(&self, change: &Change) -> bool {
         let allows = |rule: &Rule| rule.effect == Effect::Allow;
         match change {

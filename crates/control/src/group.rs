@@ -19,7 +19,7 @@ use magpie_raft::{ClusterFormat, Observer};
 use magpie_state::control::{
     ControlAnswer, ControlCommand, ControlState, MemberState, Service, Settings,
 };
-use magpie_state::{Incarnation, NodeId, NodeIncarnation, Version};
+use magpie_state::{HistoryRule, Incarnation, NodeId, NodeIncarnation, Version};
 use magpie_task::OpaqueArc;
 use tokio::sync::watch;
 
@@ -45,6 +45,8 @@ struct View {
     format: ClusterFormat,
     uses_topic_memberships: watch::Sender<bool>,
     has_history_rules: AtomicBool,
+    /// The history rules that have restrictions.
+    restricting_rules: ArcSwap<Vec<HistoryRule>>,
     changes: Arc<Changes>,
     incarnations: Arc<ArcSwap<Incarnations>>,
 }
@@ -74,6 +76,7 @@ impl ControlGroup {
             format: ClusterFormat::new(Version::FIRST),
             uses_topic_memberships: watch::Sender::new(false),
             has_history_rules: AtomicBool::new(false),
+            restricting_rules: ArcSwap::default(),
             changes: Arc::default(),
             incarnations: Arc::default(),
         });
@@ -133,6 +136,11 @@ impl ControlGroup {
     /// Whether the applied control state has a history rule.
     pub fn has_history_rules(&self) -> bool {
         self.view.has_history_rules.load(Ordering::Relaxed)
+    }
+
+    /// Reads the history rules that have restrictions, without a lock.
+    pub fn restricting_rules<R>(&self, read: impl FnOnce(&[HistoryRule]) -> R) -> R {
+        read(&self.view.restricting_rules.load())
     }
 
     /// The part of a message id that identifies this cluster.
@@ -238,6 +246,14 @@ impl ControlGroup {
         flag.send_if_modified(|known| std::mem::replace(known, is_used) != is_used);
         let has_rules = self.state(|state| !state.history().rules.is_empty());
         view.has_history_rules.store(has_rules, Ordering::Relaxed);
+        self.state(|state| {
+            let rules = state.history().rules.iter();
+            let restricting = rules.filter(|it| !it.restrictions.is_empty());
+            if !restricting.clone().eq(view.restricting_rules.load().iter()) {
+                view.restricting_rules
+                    .store(Arc::new(restricting.cloned().collect()));
+            }
+        });
     }
 
     /// Wakes the callers that wait for this index.

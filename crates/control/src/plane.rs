@@ -311,6 +311,7 @@ impl ControlPlane {
         spawn(relays.clone().restore_direct_links());
         spawn(control.clone().withdraw_stale_routes());
         spawn(access.clone().keep_confirming());
+        spawn(access.clone().keep_revocations_tidy());
         spawn(replicas.place_replicas());
         spawn(control_leader.lead_control());
         node.groups.lead(

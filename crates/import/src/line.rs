@@ -11,7 +11,9 @@ use magpie_codec::{
     UserProperties,
 };
 use magpie_state::control::ROUTE_LIMITS;
-use magpie_state::{Archived, HistoryRule, MembershipOptions, TopicMembership, VisibleHistory};
+use magpie_state::{
+    Archived, HistoryRule, MembershipOptions, Restrictions, TopicMembership, VisibleHistory,
+};
 
 use crate::findings::Origin;
 use crate::members::{Bookmark, Membership};
@@ -125,7 +127,22 @@ fn rule(fields: &mut Fields<'_>) -> Parsed<HistoryRule> {
         announces_erasures: fields.optional("announce_erasures", Value::flag)? == Some(true),
         stores_qos0: fields.optional("qos0", Value::flag)? == Some(true),
         user_bytes_per_day: fields.optional("user_bytes_per_day", quota)?.unwrap_or(0),
+        restrictions: Restrictions {
+            only_stored: fields.optional("only_stored", Value::flag)? == Some(true),
+            expiry_intervals_s: fields
+                .optional("expiry_intervals_s", intervals)?
+                .unwrap_or_default(),
+        },
     })
+}
+
+fn intervals(list: Value<'_>) -> Parsed<Vec<u32>> {
+    let mut intervals_s = Vec::new();
+    list.for_each_element(|it| {
+        intervals_s.push(it.number(1..=u32::MAX.into())? as u32);
+        Ok(())
+    })?;
+    Restrictions::parse_intervals(intervals_s)
 }
 
 fn message<'a>(fields: &mut Fields<'a>, latest_ms: u64) -> Parsed<Message<'a>> {

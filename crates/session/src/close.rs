@@ -56,6 +56,8 @@ pub enum Eviction {
     NotAuthorized,
     /// A revocation list names the client's certificate.
     CertificateRevoked,
+    /// The client's token is revoked. It gets the same reason codes as for an expired one.
+    TokenRevoked,
 }
 
 impl Eviction {
@@ -66,7 +68,9 @@ impl Eviction {
             Self::ShuttingDown => ReasonCode::ServerShuttingDown,
             // DISCONNECT has no 0x8A.
             Self::Kicked | Self::Banned => ReasonCode::AdministrativeAction,
-            Self::NotAuthorized | Self::CertificateRevoked => ReasonCode::NotAuthorized,
+            Self::NotAuthorized | Self::CertificateRevoked | Self::TokenRevoked => {
+                ReasonCode::NotAuthorized
+            }
             Self::QuotaExceeded | Self::MemoryShort => ReasonCode::QuotaExceeded,
             Self::Busy => ReasonCode::ServerBusy,
             Self::RateTooHigh => ReasonCode::MessageRateTooHigh,
@@ -81,6 +85,7 @@ impl Eviction {
             Self::Kicked | Self::NotAuthorized | Self::CertificateRevoked => {
                 ReasonCode::NotAuthorized
             }
+            Self::TokenRevoked => ReasonCode::BadUserNameOrPassword,
             Self::Banned => ReasonCode::Banned,
             Self::QuotaExceeded => ReasonCode::QuotaExceeded,
             Self::Busy | Self::MemoryShort => ReasonCode::ServerBusy,

@@ -1,6 +1,8 @@
 //! History rules: which topics have history, and how much. The control group owns them, and each partition's leader copies them into its
 //! log. Since data format 4.
 
+mod restrictions;
+
 use std::ops::RangeInclusive;
 
 use bytes::{BufMut, Bytes};
@@ -8,6 +10,7 @@ use magpie_codec::{TopicFilter, TopicName};
 use serde::{Deserialize, Serialize};
 
 use crate::wire::{Decoded, Wire, layout, read, read_compact, read_if, read_u64};
+pub use restrictions::Restrictions;
 
 /// The most rules in a cluster. Each has its own files in every partition.
 pub const HISTORY_RULES_MAX: usize = 32;
@@ -21,6 +24,9 @@ const ANNOUNCES: u64 = 1 << 62;
 const HAS_QUOTA: u64 = 1 << 61;
 /// Set there if the rule stores QoS 0 messages.
 const STORES_QOS0: u64 = 1 << 60;
+/// Set there if restrictions follow all other fields.
+const RESTRICTS: u64 = 1 << 59;
+const FLAGS: u64 = HAS_EDITS | ANNOUNCES | HAS_QUOTA | STORES_QOS0 | RESTRICTS;
 
 /// All rules, at one revision.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -53,6 +59,8 @@ pub struct HistoryRule {
     /// The bytes that one user may add to each partition's history per day; 0 for no limit. Since
     /// data format 7.
     pub user_bytes_per_day: u64,
+    /// The messages that clients may not publish to its topics. Since data format 8.
+    pub restrictions: Restrictions,
 }
 
 impl HistoryRule {
@@ -93,6 +101,7 @@ impl HistoryRule {
             announces_erasures: self.announces_erasures,
             stores_qos0: self.stores_qos0,
             user_bytes_per_day: self.user_bytes_per_day,
+            restrictions: self.restrictions.clone(),
             now_ms,
         }
     }
@@ -132,6 +141,9 @@ pub enum HistoryChange {
         /// See [`HistoryRule::user_bytes_per_day`].
         #[serde(default, skip_serializing_if = "is_zero")]
         user_bytes_per_day: u64,
+        /// See [`HistoryRule::restrictions`].
+        #[serde(default, skip_serializing_if = "Restrictions::is_empty")]
+        restrictions: Restrictions,
         /// The proposer's cluster time.
         now_ms: u64,
     },
@@ -161,6 +173,7 @@ impl HistoryRules {
                     announces_erasures,
                     stores_qos0,
                     user_bytes_per_day,
+                    restrictions,
                     ..
                 },
                 Some(at),
@@ -171,6 +184,7 @@ impl HistoryRules {
                 rule.announces_erasures = announces_erasures;
                 rule.stores_qos0 = stores_qos0;
                 rule.user_bytes_per_day = user_bytes_per_day;
+                rule.restrictions = restrictions;
             }
             (HistoryChange::Set { .. }, None) if self.rules.len() >= HISTORY_RULES_MAX => {
                 return Err(format!(
@@ -186,6 +200,7 @@ impl HistoryRules {
                     announces_erasures,
                     stores_qos0,
                     user_bytes_per_day,
+                    restrictions,
                     now_ms,
                 },
                 None,
@@ -203,6 +218,7 @@ impl HistoryRules {
                     announces_erasures,
                     stores_qos0,
                     user_bytes_per_day,
+                    restrictions,
                 });
             }
         }
@@ -217,9 +233,11 @@ impl Wire for HistoryRule {
     fn put(&self, out: &mut impl BufMut) {
         let has_edits = self.edit_within_s > 0;
         let has_quota = self.user_bytes_per_day > 0;
+        let restricts = !self.restrictions.is_empty();
         let flags = (u64::from(has_edits) * HAS_EDITS)
             | (u64::from(self.announces_erasures) * ANNOUNCES)
             | (u64::from(self.stores_qos0) * STORES_QOS0)
+            | (u64::from(restricts) * RESTRICTS)
             | (u64::from(has_quota) * HAS_QUOTA);
         self.id.put(out);
         self.filter.put(out);
@@ -232,6 +250,9 @@ impl Wire for HistoryRule {
         if has_quota {
             self.user_bytes_per_day.put(out);
         }
+        if restricts {
+            self.restrictions.put(out);
+        }
     }
 
     fn read(buf: &mut Bytes, what: &'static str) -> Decoded<Self> {
@@ -241,13 +262,14 @@ impl Wire for HistoryRule {
         Ok(Self {
             id,
             filter,
-            retention_s: retention & !(HAS_EDITS | ANNOUNCES | HAS_QUOTA | STORES_QOS0),
+            retention_s: retention & !FLAGS,
             announces_erasures: retention & ANNOUNCES != 0,
             stores_qos0: retention & STORES_QOS0 != 0,
             edit_within_s: read_if(retention & HAS_EDITS != 0, buf, what)?.unwrap_or(0),
             bytes_max: read(buf, what)?,
             created_ms: read(buf, what)?,
             user_bytes_per_day: read_if(retention & HAS_QUOTA != 0, buf, what)?.unwrap_or(0),
+            restrictions: read_if(retention & RESTRICTS != 0, buf, what)?.unwrap_or_default(),
         })
     }
 }

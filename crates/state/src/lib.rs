@@ -29,7 +29,9 @@ mod version;
 mod wire;
 
 pub use covering::any_covering;
-pub use history_rules::{HISTORY_RULES_MAX, HistoryChange, HistoryRule, HistoryRules};
+pub use history_rules::{
+    HISTORY_RULES_MAX, HistoryChange, HistoryRule, HistoryRules, Restrictions,
+};
 pub use ident::{
     ClientId, ClusterId, Epoch, Incarnation, JoinId, NodeId, NodeIncarnation, PARTITIONS_MAX,
     PartitionId, Position, ShareGroupId, partition_of, partitions_of,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use magpie_access::{API_KEYS_MAX, BANS_MAX, RULES_MAX, Snapshot, USERS_MAX};
+use magpie_access::{API_KEYS_MAX, BANS_MAX, REVOCATIONS_MAX, RULES_MAX, Snapshot, USERS_MAX};
 use magpie_cluster::GroupStatus;
 
 use super::{Alarm, Kind, Severity};
@@ -42,6 +42,12 @@ pub(crate) fn of_access_limits(tables: &Snapshot) -> impl Iterator<Item = Alarm>
             "remove some, or use placeholders or memberships",
         ),
         ("bans", tables.ban_count(), BANS_MAX, "remove some"),
+        (
+            "revocations of tokens",
+            tables.revocation_count(),
+            REVOCATIONS_MAX,
+            "revoke tokens only for their lifetime, with for_s",
+        ),
         (
             "API keys",
             tables.api_keys().count(),

@@ -40,8 +40,8 @@ pub(super) fn routes() -> Vec<Route> {
             .audited("user.erase")
             .doc(
                 "eraseUserData",
-                "Erase a user's memberships, sessions, connections, and retained and scheduled messages. A user who can still authenticate can reconnect with a new session: remove \
-                 or ban the user first.",
+                "Erase a user's memberships, sessions, connections, and retained and scheduled messages. A user who can still authenticate can reconnect with a new session: first revoke \
+                 the user's tokens, or remove or ban the user.",
             )
             .parameter("name", "The user name.")
             .response(200, "The data is erased.")

@@ -6,7 +6,7 @@ use axum::{Extension, Json};
 use magpie_access::Scope::{Admin, Backend, Read};
 use magpie_cluster::{Cluster, HistoryUsage};
 use magpie_codec::TopicFilter;
-use magpie_state::HistoryChange;
+use magpie_state::{HistoryChange, Restrictions};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -34,7 +34,7 @@ pub(super) fn routes() -> Vec<Route> {
             )
             .parameter("filter", "The topic filter.")
             .response(200, "The rule is in force: history keeps the matching QoS 1 and 2 messages from now on, except those in `direct_filters`. With `qos0`, it keeps the QoS 0 messages too.")
-            .response(409, "The cluster has 32 rules, or its data format is below 4, or below 5 for `edit_within_s`, or below 6 for `announce_erasures`, or below 7 for `user_bytes_per_day`, or below 8 for `qos0`."),
+            .response(409, "The cluster has 32 rules, or its data format is below 4, or below 5 for `edit_within_s`, or below 6 for `announce_erasures`, or below 7 for `user_bytes_per_day`, or below 8 for `qos0`, `only_stored` and `expiry_intervals_s`."),
         Route::delete("/history-rules/{filter}", remove)
             .scopes(&[Admin])
             .audited("history.remove")
@@ -75,6 +75,12 @@ pub struct HistoryRule {
     /// The bytes that one user may add to each partition's history per day; 0 for no limit.
     #[serde(default)]
     pub user_bytes_per_day: u64,
+    /// Whether it refuses the QoS 0 and the retained messages of MQTT clients.
+    #[serde(default)]
+    pub only_stored: bool,
+    /// The Message Expiry Intervals that MQTT clients may use, in seconds; empty if all are allowed.
+    #[serde(default)]
+    pub expiry_intervals_s: Vec<u32>,
     /// When the rule was created, as Unix time in milliseconds.
     pub created_ms: u64,
     /// The size of one copy of the history; null if a partition does not respond, and in the response to a change.
@@ -106,6 +112,13 @@ pub struct HistoryLimits {
     /// The bytes that one user may add to each partition's history per day, 1 KiB to 1 PiB; 0 for
     /// no limit. By default 0 for a new rule, and unchanged for an existing one.
     pub user_bytes_per_day: Option<u64>,
+    /// Refuses the QoS 0 and the retained messages of MQTT clients, even with `qos0`. By default
+    /// false for a new rule, and unchanged for an existing one.
+    pub only_stored: Option<bool>,
+    /// Up to 8 Message Expiry Intervals that MQTT clients may use, in seconds. A message without one
+    /// is always allowed. By default empty for a new rule, which allows all, and unchanged for an
+    /// existing one.
+    pub expiry_intervals_s: Option<Vec<u32>>,
 }
 
 async fn list(State(state): State<SharedState>) -> Result<Json<HistoryRuleList>, ApiError> {
@@ -131,7 +144,7 @@ async fn set(
     Body(limits): Body<HistoryLimits>,
 ) -> Result<(Extension<Details>, Json<HistoryRule>), ApiError> {
     let parsed = stored_filter(&filter).map_err(|error| error.field("filter"))?;
-    limits.check()?;
+    let limits = limits.checked()?;
     let cluster = state.current_cluster().await?;
     let rule = limits.applied_to(find(cluster, &filter).as_ref(), parsed);
     let details = limits_of(&rule);
@@ -175,7 +188,9 @@ impl HistoryLimits {
             announces_erasures: false,
             stores_qos0: false,
             user_bytes_per_day: 0,
+            restrictions: Restrictions::default(),
         });
+        let intervals_s = self.expiry_intervals_s.as_ref();
         magpie_state::HistoryRule {
             retention_s: self.for_s,
             bytes_max: self.bytes_max.unwrap_or(known.bytes_max),
@@ -183,11 +198,21 @@ impl HistoryLimits {
             announces_erasures: self.announce_erasures.unwrap_or(known.announces_erasures),
             stores_qos0: self.qos0.unwrap_or(known.stores_qos0),
             user_bytes_per_day: self.user_bytes_per_day.unwrap_or(known.user_bytes_per_day),
+            restrictions: Restrictions {
+                only_stored: self.only_stored.unwrap_or(known.restrictions.only_stored),
+                expiry_intervals_s: intervals_s
+                    .unwrap_or(&known.restrictions.expiry_intervals_s)
+                    .clone(),
+            },
             ..known
         }
     }
 
-    pub(super) fn check(&self) -> Result<(), ApiError> {
+    pub(super) fn checked(mut self) -> Result<Self, ApiError> {
+        let intervals_s = self.expiry_intervals_s.map(Restrictions::parse_intervals);
+        self.expiry_intervals_s = intervals_s
+            .transpose()
+            .map_err(|what| ApiError::bad_request(&what).field("expiry_intervals_s"))?;
         if !(1..=magpie_state::HistoryRule::PERIOD_S_MAX).contains(&self.for_s) {
             let what = "the retention period must be between 1 second and 100 years";
             return Err(ApiError::bad_request(&what).field("for_s"));
@@ -210,7 +235,7 @@ impl HistoryLimits {
                 let what = format!("the budget must be between 4 KiB and 1 PiB, not {bytes} bytes");
                 Err(ApiError::bad_request(&what).field("bytes_max"))
             }
-            _ => Ok(()),
+            _ => Ok(self),
         }
     }
 }
@@ -224,9 +249,15 @@ pub(super) fn limits_of(rule: &magpie_state::HistoryRule) -> Value {
         "announce_erasures": rule.announces_erasures,
         "user_bytes_per_day": rule.user_bytes_per_day,
     });
-    // The import of an older release refuses a dump that has this field.
+    // The import of an older release refuses a dump that has these fields.
     if rule.stores_qos0 {
         limits["qos0"] = json!(true);
+    }
+    if rule.restrictions.only_stored {
+        limits["only_stored"] = json!(true);
+    }
+    if !rule.restrictions.expiry_intervals_s.is_empty() {
+        limits["expiry_intervals_s"] = json!(rule.restrictions.expiry_intervals_s);
     }
     limits
 }
@@ -270,6 +301,9 @@ fn describe(cluster: &Cluster, rule: &magpie_state::HistoryRule) -> HistoryRule 
     if rule.edit_within_s > rule.retention_s {
         warnings.push("the edit window is longer than the retention period, and only messages in history can be edited".to_owned());
     }
+    if rule.stores_qos0 && rule.restrictions.only_stored {
+        warnings.push("only_stored refuses the QoS 0 messages of MQTT clients, so qos0 keeps only those of the HTTP API".to_owned());
+    }
     if rule.stores_qos0 && rule.edit_within_s > 0 {
         warnings.push("QoS 0 messages are delivered without their ids, so a device that keeps a copy of a chat may lack those in history".to_owned());
     }
@@ -282,6 +316,8 @@ fn describe(cluster: &Cluster, rule: &magpie_state::HistoryRule) -> HistoryRule 
         announce_erasures: rule.announces_erasures,
         qos0: rule.stores_qos0,
         user_bytes_per_day: rule.user_bytes_per_day,
+        only_stored: rule.restrictions.only_stored,
+        expiry_intervals_s: rule.restrictions.expiry_intervals_s.clone(),
         created_ms: rule.created_ms,
         bytes: None,
         complete_from_ms: None,

@@ -473,5 +473,8 @@ pub(super) mod schema {
         /// Sessions of the user in the whole cluster.
         #[schemars(skip_serializing_if = "Option::is_none")]
         user_sessions_max: Option<u32>,
+        /// Whether the quotas of history rules do not apply to the user. It needs data format 8.
+        #[schemars(default, skip_serializing_if = "std::ops::Not::not")]
+        history_exempt: bool,
     }
 }

@@ -102,6 +102,7 @@ fn report_access(cluster: &Cluster) {
     gauge!("magpie_users").set(tables.user_count() as f64);
     gauge!("magpie_acl_rules").set(tables.rules().len() as f64);
     gauge!("magpie_bans").set(tables.ban_count() as f64);
+    gauge!("magpie_token_revocations").set(tables.revocation_count() as f64);
     gauge!("magpie_api_keys").set(tables.api_keys().count() as f64);
     let expiring = tables
         .api_keys()
@@ -392,6 +393,10 @@ fn describe_cluster() {
     describe_gauge!(
         "magpie_bans",
         "Bans of the cluster; expired ones count until the next ban is added or removed."
+    );
+    describe_gauge!(
+        "magpie_token_revocations",
+        "Users whose older tokens are revoked."
     );
     describe_gauge!(
         "magpie_access_revision",

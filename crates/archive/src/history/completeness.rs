@@ -174,6 +174,7 @@ mod tests {
             announces_erasures: false,
             stores_qos0: false,
             user_bytes_per_day: 0,
+            restrictions: magpie_state::Restrictions::default(),
         };
         let extent = HistoryExtent {
             floor: HistoryFloor {

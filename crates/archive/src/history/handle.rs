@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, try_join_all};
-use magpie_codec::{Message, TopicName};
+use magpie_codec::{Message, QoS, TopicName};
 use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_partitions::query::RetryPause;
 use magpie_partitions::{Error, Partitions, proto};
@@ -112,6 +112,23 @@ impl History {
                 .state(|state| HistoryRule::edit_window_s(&state.history().rules, &message.topic))
         };
         message.has_unverified_amendment().then(window)?
+    }
+
+    /// The reason why the restrictions of a rule refuse a client's message, if they do.
+    #[inline]
+    #[must_use]
+    pub fn objection(&self, message: &Message, qos: QoS, retain: bool) -> Option<&'static str> {
+        if !self.has_rules() {
+            return None;
+        }
+        let objection = |rule: &HistoryRule| {
+            let why = rule
+                .restrictions
+                .objection(qos, retain, message.expiry_interval_s());
+            why.filter(|_| rule.filter.matches(&message.topic))
+        };
+        self.control
+            .restricting_rules(|rules| rules.iter().find_map(objection))
     }
 
     /// Whether a rule that this node knows announces the erasures of a topic.

@@ -18,6 +18,7 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::auth::credentials::client_key;
 use crate::auth::reserved_topics;
+use crate::auth::revocation::RevokedConnections;
 use crate::handle::Handle;
 use crate::listener_table::Listeners;
 use crate::packet_trace::Traces;
@@ -28,6 +29,7 @@ pub(crate) struct Access {
     pub(crate) listeners: Arc<Listeners>,
     pub(crate) audit: Audit,
     pub(crate) traces: Traces,
+    pub(super) revoked: RevokedConnections,
     /// Allows one [rehash](super::rehash) of a password at a time.
     pub(crate) rehashing: Arc<Semaphore>,
     pub(super) cluster: Cluster,
@@ -48,6 +50,7 @@ impl Access {
             listeners: Arc::new(listeners),
             audit,
             traces: Traces::new(cluster.clock.clone()),
+            revoked: RevokedConnections::default(),
             rehashing: Arc::new(Semaphore::new(1)),
             rules_revision: AtomicU64::new(0),
             cluster: cluster.clone(),
@@ -142,7 +145,8 @@ impl Access {
             .is_some()
     }
 
-    /// The reason to disconnect an authenticated client under `policy`: it is banned, its certificate is revoked, or its user was deleted or changed.
+    /// The reason to disconnect an authenticated client under `policy`: it is banned, its certificate or
+    /// token is revoked, or its user was deleted or changed.
     pub(crate) fn eviction_reason(
         &self,
         policy: &Policy,
@@ -155,6 +159,8 @@ impl Access {
             Some(Eviction::Banned)
         } else if self.listeners.is_revoked(peer) {
             Some(Eviction::CertificateRevoked)
+        } else if identity.is_revoked(policy, self.ban_time_ms()) {
+            Some(Eviction::TokenRevoked)
         } else if !identity.holds(policy) {
             Some(Eviction::NotAuthorized)
         } else {
@@ -168,6 +174,7 @@ pub(crate) const fn audit_reason(why: Eviction) -> &'static str {
     match why {
         Eviction::Banned => "banned",
         Eviction::CertificateRevoked => "the client certificate is revoked",
+        Eviction::TokenRevoked => "the token is revoked",
         _ => "the user was deleted or changed",
     }
 }

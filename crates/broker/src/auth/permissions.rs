@@ -81,6 +81,11 @@ impl Permissions {
         self.identity.subject.username.as_ref()
     }
 
+    /// Whether history quotas do not apply to the client.
+    pub(crate) fn is_history_exempt(&self) -> bool {
+        self.identity.extras.limits.history_exempt
+    }
+
     pub(crate) const fn memberships(&self) -> Option<&Arc<UserMemberships>> {
         self.memberships.as_ref()
     }
@@ -129,6 +134,23 @@ impl Permissions {
             self.publish_cache.insert(topic.compact(), modes);
         }
         modes.contains(qos, retain)
+    }
+
+    /// Whether the client may delete its own messages in a topic to which it may not publish: it is
+    /// a member, and no rule denies it.
+    #[cold]
+    pub(crate) fn may_retract(&self, access: &Access, topic: &TopicName, qos: QoS) -> bool {
+        let filter = TopicFilter::from(topic.clone());
+        let undenied =
+            self.policy
+                .undenied(&self.identity.subject, Action::Publish, topic.as_str());
+        !reserved_topics::is_reserved(topic)
+            && !access.reserves_for_history(topic)
+            && undenied.contains(qos, false)
+            && self
+                .memberships
+                .as_ref()
+                .is_some_and(|it| it.covers(&filter))
     }
 
     /// The source of a client's permission for a message. The rules of a token are not stored, so they are evaluated now.
@@ -243,6 +265,32 @@ impl Permissions {
                 .history_windows(access, topic, place.0)
                 .iter()
                 .any(covers)
+    }
+
+    /// The windows in which the client may edit and delete its messages: from where its history
+    /// begins. If it may read no history, they begin at its join, or else have no limit.
+    #[cold]
+    pub(crate) fn edit_windows(
+        &mut self,
+        access: &Access,
+        topic: &str,
+        partition: PartitionId,
+    ) -> Vec<HistoryWindow> {
+        let mut windows = self.history_windows(access, topic, partition);
+        if windows.is_empty() {
+            let joined = self
+                .memberships
+                .as_ref()
+                .and_then(|it| it.joined(topic, partition));
+            windows.push(HistoryWindow {
+                above: joined.unwrap_or(Position::START),
+                ..HistoryWindow::ALL
+            });
+        }
+        for window in &mut windows {
+            window.until_ms = u64::MAX;
+        }
+        windows
     }
 
     /// [`history_windows`](Self::history_windows) for a replay.

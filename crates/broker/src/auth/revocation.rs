@@ -1,12 +1,16 @@
-//! Applies changes of users, ACL rules and bans to the clients that are already connected.
+//! Applies changes of users, ACL rules, bans and revoked tokens to the clients that are already connected.
 //!
 //! One task per node follows the policy. It disconnects clients that are banned or whose user changed. It does not know their subscriptions: each
 //! connection task rechecks its own.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use magpie_access::Policy;
 use magpie_audit::What;
+use magpie_codec::Text;
+use magpie_session::Eviction;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -15,6 +19,17 @@ use crate::handle::Handle;
 use crate::mailbox::Wakes;
 use crate::registry::Registry;
 
+/// The number of revocations whose closed connections a node remembers.
+const REMEMBERED_MAX: usize = 1024;
+
+/// Counts the connections that recent revocations of tokens have closed. Following the policy, a
+/// node may close them before the request for their number arrives.
+#[derive(Default)]
+pub(crate) struct RevokedConnections {
+    /// The user, the revocation's `valid_from_s`, and the number; the oldest comes first.
+    recent: Mutex<VecDeque<(Text, u64, usize)>>,
+}
+
 /// Follows the policy until the node stops. A connection that a pass misses checks the policy itself after it has entered the registry.
 pub(crate) async fn run(
     access: Arc<Access>,
@@ -22,16 +37,32 @@ pub(crate) async fn run(
     mut changes: watch::Receiver<Arc<Policy>>,
     stop: CancellationToken,
 ) {
-    let mut rules_revision = None;
+    let mut previous: Option<Arc<Policy>> = None;
     loop {
         let policy = Arc::clone(&changes.borrow_and_update());
         let revision = policy.rules_revision();
         access.note_rules(revision);
-        let rules_changed = rules_revision.is_some_and(|seen| seen != revision);
-        rules_revision = Some(revision);
-        registry.visit(|handle, wakes| {
-            check_connection(&access, &policy, rules_changed, handle, wakes)
-        });
+        let tables = policy.tables();
+        let older = previous.replace(Arc::clone(&policy));
+        for user in older
+            .iter()
+            .flat_map(|it| tables.revoked_since(it.tables()))
+        {
+            close_revoked(&access, &registry, user);
+        }
+        // Users cause revocations, so these must not cost a pass over all connections.
+        if !older
+            .as_ref()
+            .is_some_and(|it| tables.has_same_permissions(it.tables()))
+        {
+            let rules_changed = older
+                .as_ref()
+                .is_some_and(|it| it.rules_revision() != revision);
+            registry.visit(|handle, wakes| {
+                check_connection(&access, &policy, rules_changed, handle, wakes)
+            });
+        }
+        drop(older);
         tokio::select! {
             () = stop.cancelled() => return,
             changed = changes.changed() => if changed.is_err() {
@@ -39,6 +70,58 @@ pub(crate) async fn run(
             },
         }
     }
+}
+
+/// Closes a user's connections whose tokens are revoked, and returns their number since the last
+/// request for it.
+pub(crate) fn count_revoked(access: &Access, registry: &Registry, user: &str) -> usize {
+    close_revoked(access, registry, user);
+    let revocation = access.policy().tables().revocation(user);
+    let mut closed = 0;
+    access
+        .revoked
+        .recent
+        .lock()
+        .retain(|(of, valid_from_s, count)| {
+            let is_of_user = of.as_str() == user;
+            if is_of_user && revocation.is_some_and(|it| it.valid_from_s == *valid_from_s) {
+                closed += count;
+            }
+            !is_of_user
+        });
+    closed
+}
+
+fn close_revoked(access: &Access, registry: &Registry, user: &str) {
+    let policy = access.policy();
+    let (Some(revocation), Ok(user)) = (policy.tables().revocation(user), Text::try_from(user))
+    else {
+        return;
+    };
+    let now_ms = access.ban_time_ms();
+    let mut handles = registry.of_user(&user);
+    // The lock keeps two callers from counting the same connection.
+    let mut recent = access.revoked.recent.lock();
+    handles.retain(|handle| {
+        let identity = handle.identity();
+        !handle.mailbox.is_evicted() && identity.is_some_and(|it| it.is_revoked(&policy, now_ms))
+    });
+    if handles.is_empty() {
+        return;
+    }
+    for handle in &handles {
+        let why = Eviction::TokenRevoked;
+        magpie_failpoint::case!(
+            "a token is revoked during its CONNECT",
+            handle.epoch().is_none()
+        );
+        access.refused(What::Stay, audit_reason(why), handle, None);
+        handle.mailbox.evict(why);
+    }
+    if recent.len() >= REMEMBERED_MAX {
+        recent.pop_front();
+    }
+    recent.push_back((user, revocation.valid_from_s, handles.len()));
 }
 
 /// Evicts the connection if its client has lost access. Otherwise, after an ACL change, asks its task to recheck its subscriptions.

@@ -134,12 +134,20 @@ impl UserMemberships {
         topic: &str,
         (partition, position): (PartitionId, Position),
     ) -> bool {
-        let follows_join = |it: &Grant| {
-            it.since
-                .iter()
-                .all(|(of, joined)| *of != partition || *joined < position)
-        };
-        self.any_covering(topic, |_| true) && !self.any_covering(topic, follows_join)
+        self.joined(topic, partition)
+            .is_some_and(|joined| position <= joined)
+    }
+
+    /// The position of the user's earliest join of a topic; `None` without a membership.
+    pub(crate) fn joined(&self, topic: &str, partition: PartitionId) -> Option<Position> {
+        let mut earliest = None;
+        self.any_covering(topic, |it| {
+            let joined = it.since.iter().find(|(of, _)| *of == partition);
+            let joined = joined.map_or(Position::START, |it| it.1);
+            earliest = earliest.into_iter().chain([joined]).min();
+            false
+        });
+        earliest
     }
 
     pub(crate) fn may_publish_somewhere(&self) -> bool {

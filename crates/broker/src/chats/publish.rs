@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 
-use magpie_cluster::{Cluster, Copies, Error};
+use magpie_cluster::{Cluster, Copies, Error, HistoryWindow};
 use magpie_codec::{Amendment, AmendmentKind, Message, MessageId, QoS, Text};
 use magpie_state::partition::Rejection;
 use magpie_state::{LogMessage, Position, Version};
 
 use crate::publish::check::Checker;
 use crate::publish::refusal::{Cause, Refusal};
-use crate::publish::{Outgoing, Purpose};
+use crate::publish::{KEY_PROPERTY, Outgoing, Purpose};
+
+/// The longest idempotency key of a [bare delete](Claim::is_bare_delete). A UUID fits.
+const BARE_KEY_BYTES_MAX: usize = 64;
 
 const UNREADABLE: Refusal =
     Cause::Unavailable.because("the original cannot be read from history: retry later");
@@ -24,8 +27,9 @@ pub(crate) struct Claim {
 /// The publisher of a [`Claim`].
 #[derive(Clone, Copy)]
 pub(crate) enum Editor<'a> {
-    /// An MQTT client, with its authenticated user name.
-    Client(Option<&'a Text>),
+    /// An MQTT client, with its authenticated user name and the windows in which it may change
+    /// messages.
+    Client(Option<&'a Text>, &'a [HistoryWindow]),
     /// The HTTP API, which may change any message.
     Backend,
 }
@@ -51,6 +55,37 @@ impl Claim {
             Self::parse(cluster, outgoing, window_s)
                 .map_err(|why| Cause::InvalidMessage.because(why)),
         )
+    }
+
+    /// Whether a message is a delete that carries nothing else, apart from a short idempotency key.
+    #[cold]
+    pub(crate) fn is_bare_delete(cluster: &Cluster, outgoing: &Outgoing) -> bool {
+        // A check may have changed the message since the client sent it.
+        let message = outgoing.original.as_ref().unwrap_or(&outgoing.message);
+        let Some(properties) = message.properties.as_deref() else {
+            return false;
+        };
+        let is_bare = match properties.user_properties.as_slice() {
+            [(name, _)] => name.as_str() == AmendmentKind::Delete.property(),
+            [one, other] => [(one, other), (other, one)].iter().any(|(id, key)| {
+                id.0.as_str() == AmendmentKind::Delete.property()
+                    && key.0.as_str() == KEY_PROPERTY
+                    && key.1.len() <= BARE_KEY_BYTES_MAX
+            }),
+            _ => false,
+        };
+        let is_delete = || {
+            matches!(outgoing.purpose, Purpose::Amends(_))
+                || Self::of(cluster, outgoing).is_some_and(|it| it.is_ok())
+        };
+        is_bare
+            && !outgoing.retain
+            && message.payload.is_empty()
+            && properties.expiry_interval_s.is_none()
+            && properties.content_type.is_none()
+            && properties.response_topic.is_none()
+            && properties.correlation_data.is_none()
+            && is_delete()
     }
 
     #[cold]
@@ -150,7 +185,7 @@ impl Claim {
             return Ok(None);
         };
         editor.check(copy)?;
-        if matches!(editor, Editor::Client(_))
+        if matches!(editor, Editor::Client(..))
             && cluster.clock.later_ms().saturating_sub(copy.published_ms) > self.window_s * 1000
         {
             return Err(Cause::Forbidden
@@ -184,15 +219,26 @@ impl Claim {
 impl Editor<'_> {
     fn may_change(self, copy: &LogMessage) -> bool {
         match self {
-            Self::Client(user) => user.is_some() && copy.message.sender.as_ref() == user,
+            Self::Client(user, _) => user.is_some() && copy.message.sender.as_ref() == user,
             Self::Backend => true,
         }
     }
 
     fn check(self, copy: &LogMessage) -> Result<(), Refusal> {
-        let foreign = Cause::Forbidden
-            .because("only the authenticated sender of a message may edit or delete it");
-        self.may_change(copy).then_some(()).ok_or(foreign)
+        if !self.may_change(copy) {
+            return Err(Cause::Forbidden
+                .because("only the authenticated sender of a message may edit or delete it"));
+        }
+        // The sender may be an earlier owner of the user name.
+        if let Self::Client(_, windows) = self
+            && !windows
+                .iter()
+                .any(|it| it.contains(copy.position, copy.published_ms))
+        {
+            return Err(Cause::Forbidden
+                .because("the message is older than the history that the client may read"));
+        }
+        Ok(())
     }
 }
 
@@ -224,7 +270,7 @@ async fn erase_scheduled(
     editor: Editor<'_>,
 ) -> Result<bool, Refusal> {
     let user = match editor {
-        Editor::Client(user) => user.cloned(),
+        Editor::Client(user, _) => user.cloned(),
         Editor::Backend => None,
     };
     let erased = cluster

@@ -24,7 +24,7 @@ use crate::mailbox::AttachResult;
 use crate::memory::Action;
 use crate::operator::shedding::Intake;
 use crate::publish::Publisher;
-use crate::publish::check::refusal_of_will;
+use crate::publish::check::{objection_to_will, refusal_of_will};
 use crate::sessions::attach;
 use crate::sessions::persistent::PersistentSession;
 use crate::{clock, subscribe, task};
@@ -84,6 +84,22 @@ impl Driver {
             let refused = Answer::AttachRefused(reason);
             return self.session.handle_answer(ticket, refused, now);
         }
+        if let Some((will, why)) =
+            will.and_then(|it| Some((it, objection_to_will(&self.node.cluster, it)?)))
+        {
+            let user = permissions.username().map(|it| it.as_str());
+            let topic = Some(will.topic.as_str());
+            access.audit_refusal(
+                What::Will,
+                why,
+                &wanted.client_id,
+                user,
+                &self.handle.peer,
+                topic,
+            );
+            let refused = Answer::AttachRefused(ReasonCode::NotAuthorized);
+            return self.session.handle_answer(ticket, refused, now);
+        }
         let denied = will.filter(|will| {
             !permissions.authorize_will(access, will)
                 || self.node.history.reserves(will.topic.as_str())
@@ -140,6 +156,8 @@ impl Driver {
                     permit,
                     client_key: permit
                         .and_then(|_| stored_key(&self.handle.peer, &self.node.cluster)),
+                    is_exempt: identity.extras.limits.history_exempt
+                        && self.node.cluster.allows(Version::HISTORY_EXEMPTIONS),
                 })
             }),
             owner: identity.subject.username.clone(),

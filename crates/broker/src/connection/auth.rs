@@ -197,6 +197,10 @@ impl Driver {
     /// Applies a re-authentication: rechecks the subscriptions under the new permissions, and adds those that only the new credentials name. Those
     /// that the old credentials also named are not added, because the client may have unsubscribed.
     fn reauthenticated(&mut self, before: &Identity, now: Instant) {
+        // `auth::revocation` may have checked the old identity against a policy newer than `admit`'s.
+        if let Some(why) = self.lost_access() {
+            return self.session.handle_close(why, now);
+        }
         self.check_subscriptions(now);
         let named = before.extras.subscriptions.iter();
         let named: HashSet<_> = named.map(|first| &first.filter).collect();
@@ -229,6 +233,9 @@ impl Driver {
             .eviction_reason(&policy, &identity, &self.handle.peer)
         {
             Some(Eviction::Banned) => return Err((ReasonCode::Banned, "banned")),
+            Some(why @ Eviction::TokenRevoked) => {
+                return Err((ReasonCode::BadUserNameOrPassword, audit_reason(why)));
+            }
             Some(why) => return Err((ReasonCode::NotAuthorized, audit_reason(why))),
             None => {}
         }

@@ -98,6 +98,14 @@ impl Publishing<'_> {
     pub(super) fn check(&mut self, outgoing: Outgoing, claim: Option<Claim>) {
         let mut outgoing = outgoing.compact();
         let (subject, retry) = self.publisher.to_check(&self.node.cluster, &outgoing);
+        let claim = claim.map(|claim| {
+            let topic = &outgoing.message.topic;
+            let partition = self.node.cluster.partition_of(topic);
+            let windows =
+                self.permissions
+                    .edit_windows(&self.node.access, topic.as_str(), partition);
+            (claim, windows)
+        });
         let check = Check::start(&self.node.checker, subject, claim, retry);
         outgoing.check = Some(Box::new(check));
         self.subscribing.hold(outgoing);
@@ -114,7 +122,8 @@ impl Publishing<'_> {
                 Eviction::Kicked
                 | Eviction::Banned
                 | Eviction::NotAuthorized
-                | Eviction::CertificateRevoked,
+                | Eviction::CertificateRevoked
+                | Eviction::TokenRevoked,
             ) = self.handle.mailbox.eviction()
             {
                 return;

@@ -134,6 +134,7 @@ const fn explain(cause: CloseCause) -> Option<(&'static str, ReasonCode)> {
                     "client disconnected: its token expired, or its permissions changed"
                 }
                 Eviction::CertificateRevoked => "client disconnected: its certificate is revoked",
+                Eviction::TokenRevoked => "client disconnected: its token is revoked",
                 Eviction::Kicked | Eviction::Banned => "client disconnected by an operator",
                 Eviction::Busy | Eviction::ShuttingDown => {
                     "client disconnected: the node cannot serve it now, and it should reconnect"

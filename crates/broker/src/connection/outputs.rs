@@ -97,6 +97,10 @@ impl Driver {
                     check: None,
                     original: None,
                     purpose: Purpose::Plain,
+                    is_exempt: self
+                        .permissions
+                        .as_ref()
+                        .is_some_and(|it| it.is_history_exempt()),
                 };
                 if self.node.history.reserves(outgoing.message.topic.as_str()) {
                     return self.request_history(&outgoing, now);

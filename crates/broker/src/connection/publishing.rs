@@ -72,9 +72,12 @@ impl Publishing<'_> {
     /// The part of [`may_publish`](Self::may_publish) that the ACL and the memberships decide.
     pub(super) fn is_permitted(&mut self, outgoing: &Outgoing, now: Instant) -> bool {
         let topic = &outgoing.message.topic;
+        let access = &self.node.access;
         if self
             .permissions
-            .may_publish(&self.node.access, topic, outgoing.qos, outgoing.retain)
+            .may_publish(access, topic, outgoing.qos, outgoing.retain)
+            || Claim::is_bare_delete(&self.node.cluster, outgoing)
+                && self.permissions.may_retract(access, topic, outgoing.qos)
         {
             return true;
         }
@@ -96,6 +99,10 @@ impl Publishing<'_> {
     }
 
     fn publish_in_turn(&mut self, outgoing: Outgoing, now: Instant) {
+        let history = &self.node.cluster.history;
+        if let Some(why) = history.objection(&outgoing.message, outgoing.qos, outgoing.retain) {
+            return self.refuse_restricted(&outgoing, why, now);
+        }
         let claim = match Claim::of(&self.node.cluster, &outgoing).transpose() {
             Ok(claim) => claim,
             Err(refusal) => return self.refuse(&outgoing, refusal, now),
@@ -106,6 +113,21 @@ impl Publishing<'_> {
             self.subscribing.hold(outgoing.compact());
         } else {
             self.publish(outgoing);
+        }
+    }
+
+    /// Refuses a message that a history rule does not allow. As after a denial by the ACL, the
+    /// connection stays open even if the protocol cannot report the refusal.
+    #[cold]
+    fn refuse_restricted(&mut self, outgoing: &Outgoing, why: &'static str, now: Instant) {
+        self.node.metrics.publishes_denied.increment(1);
+        if outgoing.ticket.is_some() && self.session.version().has_properties() {
+            return self.refuse(outgoing, Cause::Forbidden.because(why), now);
+        }
+        self.audit(why, outgoing);
+        if let Some(ticket) = outgoing.ticket {
+            let dropped = Answer::Published(Ok(ReasonCode::Success));
+            self.session.handle_answer(ticket, dropped, now);
         }
     }
 

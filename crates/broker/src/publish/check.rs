@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use magpie_auth::{CheckRequest, OnFailure, PublishCheck, Verdict};
-use magpie_cluster::{Cluster, Retry};
+use magpie_cluster::{Cluster, HistoryWindow, Retry};
 use magpie_codec::{Message, PayloadFormat, QoS, ReasonCode, Text, TopicFilter, TopicName, Will};
 use magpie_config::Problem;
 use magpie_state::{ClientId, PartitionId, Position};
@@ -197,18 +197,19 @@ impl Checker {
 }
 
 impl Check {
-    /// Starts the check of a PUBLISH. `retry` is how its partition would recognize it.
+    /// Starts the check of a PUBLISH. An edit or a delete comes with the windows in which its
+    /// original must lie. `retry` is how its partition would recognize it.
     pub(crate) fn start(
         checker: &Arc<Checker>,
         subject: Subject,
-        claim: Option<Claim>,
+        claim: Option<(Claim, Vec<HistoryWindow>)>,
         retry: Option<Retry>,
     ) -> Self {
         let (checker, (reply_to, reply)) = (Arc::clone(checker), oneshot::channel());
         task::spawn(async move {
-            let verified = match claim {
-                Some(claim) => {
-                    let editor = Editor::Client(subject.user.as_ref());
+            let verified = match &claim {
+                Some((claim, windows)) => {
+                    let editor = Editor::Client(subject.user.as_ref(), windows);
                     Box::pin(claim.verify(&checker, &subject.message, editor)).await
                 }
                 None => Ok(None),
@@ -271,6 +272,13 @@ pub(crate) fn refusal_of_will(cluster: &Cluster, will: &Will) -> Option<ReasonCo
         .history
         .edit_window_s(&message_of(will))
         .map(|_| ReasonCode::ImplementationSpecificError)
+}
+
+/// The reason why the restrictions of a history rule refuse a Will Message, if they do.
+pub(crate) fn objection_to_will(cluster: &Cluster, will: &Will) -> Option<&'static str> {
+    cluster
+        .history
+        .objection(&message_of(will), will.qos, will.retain)
 }
 
 fn filters_of(config: &Config) -> Vec<TopicFilter> {

@@ -7,7 +7,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
-use magpie_cluster::{Exception, Submitted};
+use magpie_cluster::{Cluster, Exception, Submitted};
 use magpie_codec::{Message, MessageId, QoS, ReasonCode, Text};
 use magpie_router::CacheLimits;
 use magpie_session::{Answer, Ticket};
@@ -216,6 +216,11 @@ async fn prepare(
         retain: new.retain,
         packet_id: None,
         key: new.key,
+        is_exempt: new
+            .message
+            .sender
+            .as_ref()
+            .is_some_and(|it| is_exempt(cluster, it)),
         message: Arc::new(new.message),
         check: None,
         original: None,
@@ -255,6 +260,14 @@ async fn prepare(
         Checked::Refused(refusal) => Err(refusal.into()),
         _ => Err(NotPublished::Unknown),
     }
+}
+
+/// Whether a user of the cluster is exempt from history quotas.
+fn is_exempt(cluster: &Cluster, sender: &str) -> bool {
+    let policy = Arc::clone(&cluster.access.policy().borrow());
+    policy
+        .user(sender)
+        .is_some_and(|it| it.limits.history_exempt)
 }
 
 /// Converts an event into an answer per ticket.

@@ -14,6 +14,7 @@ impl Publisher {
         cluster: &Cluster,
         partition: PartitionId,
         retain: bool,
+        is_exempt: bool,
         message: &Message,
     ) {
         let head = PublishHead {
@@ -28,6 +29,7 @@ impl Publisher {
             owner: None,
             original: None,
             condition: None,
+            is_exempt,
         };
         let copies = &mut self.stored_qos0;
         cluster.qos0.store(partition, &head, message, copies);

@@ -25,6 +25,7 @@ impl Publisher {
             published_ms: self.published_ms,
             original: None,
             condition: None,
+            is_exempt: false,
         };
         let mut record = EncodedRecords::default();
         record.push_publish(&head, &outgoing.message);

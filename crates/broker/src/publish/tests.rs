@@ -40,6 +40,7 @@ fn outgoing(topic: &'static str, payload: &'static [u8]) -> Outgoing {
         check: None,
         original: None,
         purpose: Purpose::Plain,
+        is_exempt: false,
     }
 }
 

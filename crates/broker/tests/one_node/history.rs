@@ -33,6 +33,7 @@ impl TestNode {
             announces_erasures: false,
             stores_qos0: false,
             user_bytes_per_day: 0,
+            restrictions: magpie_state::Restrictions::default(),
         };
         self.cluster.history.change(rule).await.unwrap();
     }

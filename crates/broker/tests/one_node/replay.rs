@@ -33,6 +33,7 @@ async fn keep(node: &TestNode, filter: &str) {
         announces_erasures: false,
         stores_qos0: false,
         user_bytes_per_day: 0,
+        restrictions: magpie_state::Restrictions::default(),
     };
     node.cluster.history.change(change).await.unwrap();
 }

@@ -35,6 +35,7 @@ fn publish(topic: &str, publisher: &'static str, payload: &[u8], expiry_s: Optio
         }),
         original: None,
         condition: None,
+        is_exempt: false,
     }
 }
 

@@ -51,6 +51,14 @@ enum Command {
         /// limit. By default 0 for a new rule, and unchanged for an existing one
         #[arg(long, value_name = "SIZE", value_parser = parse_size)]
         user_bytes_per_day: Option<u64>,
+        /// Refuse the QoS 0 and the retained messages of MQTT clients; =false ends that. By default
+        /// off for a new rule, and unchanged for an existing one
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        only_stored: Option<bool>,
+        /// The Message Expiry Intervals that MQTT clients may use, such as 1d,7d; `any` allows all.
+        /// By default `any` for a new rule, and unchanged for an existing one
+        #[arg(long, value_name = "TIMES", value_parser = parse_intervals)]
+        expiry_intervals: Option<Intervals>,
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
@@ -69,6 +77,10 @@ enum Command {
     Show(show::ShowArgs),
 }
 
+/// A list of seconds that is one argument. Clap would take a plain `Vec` for several.
+#[derive(Debug, Clone)]
+struct Intervals(Vec<u32>);
+
 impl HistoryArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         match &self.command {
@@ -80,6 +92,8 @@ impl HistoryArgs {
                 announce_erasures,
                 qos0,
                 user_bytes_per_day,
+                only_stored,
+                expiry_intervals,
                 yes,
             } => {
                 if !yes && can_be_asked() {
@@ -92,6 +106,8 @@ impl HistoryArgs {
                     announce_erasures: *announce_erasures,
                     qos0: *qos0,
                     user_bytes_per_day: *user_bytes_per_day,
+                    only_stored: *only_stored,
+                    expiry_intervals_s: expiry_intervals.clone().map(|it| it.0),
                 };
                 set(node, filter, &limits, json)
             }
@@ -137,6 +153,12 @@ fn set(node: &NodeHttp, filter: &str, body: &HistoryLimits, json: bool) -> anyho
         escape(filter),
         limits(&rule)
     );
+    if rule.only_stored {
+        println!("the QoS 0 and retained messages of MQTT clients are refused");
+    }
+    if let Some(intervals) = expiry_intervals(&rule) {
+        println!("MQTT clients may use only the Message Expiry Intervals {intervals}");
+    }
     Ok(())
 }
 
@@ -155,6 +177,8 @@ fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         "ERASURES",
         "USER PER DAY",
         "QOS 0",
+        "ONLY STORED",
+        "EXPIRY INTERVALS",
     ]);
     for rule in node.history_rules().read()?.rules {
         warn(&rule.filter, &rule.warnings);
@@ -168,6 +192,8 @@ fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
             &or_dash(rule.announce_erasures.then_some("announced")),
             &or_dash(quota(&rule)),
             &or_dash(rule.qos0.then_some("kept")),
+            &or_dash(rule.only_stored.then_some("yes")),
+            &or_dash(expiry_intervals(&rule)),
         ]);
     }
     print!("{table}");
@@ -235,6 +261,15 @@ fn quota(rule: &HistoryRule) -> Option<ByteSize> {
     (rule.user_bytes_per_day > 0).then_some(ByteSize(rule.user_bytes_per_day))
 }
 
+fn expiry_intervals(rule: &HistoryRule) -> Option<String> {
+    let periods = Vec::from_iter(
+        rule.expiry_intervals_s
+            .iter()
+            .map(|it| period((*it).into())),
+    );
+    (!periods.is_empty()).then(|| periods.join(","))
+}
+
 fn edit_window(rule: &HistoryRule) -> Option<String> {
     (rule.edit_within_s > 0).then(|| period(rule.edit_within_s))
 }
@@ -247,12 +282,26 @@ pub(super) fn period(seconds: u64) -> String {
     format!("{}{unit}", seconds / length)
 }
 
-fn parse_period(text: &str) -> Result<u64, String> {
+pub(super) fn parse_period(text: &str) -> Result<u64, String> {
     match humantime::parse_duration(text) {
         Ok(period) if period >= Duration::from_secs(1) => Ok(period.as_secs()),
         Ok(_) => Err("the shortest period is 1s".to_owned()),
         Err(error) => Err(format!("{error}; give a period such as 30min, 12h or 90d")),
     }
+}
+
+fn parse_intervals(text: &str) -> Result<Intervals, String> {
+    if text == "any" {
+        return Ok(Intervals(Vec::new()));
+    }
+    let parse = |it: &str| {
+        let seconds = u32::try_from(parse_period(it.trim())?);
+        seconds.map_err(|_| "the longest expiry interval is 136 years".to_owned())
+    };
+    text.split(',')
+        .map(parse)
+        .collect::<Result<_, _>>()
+        .map(Intervals)
 }
 
 pub(super) fn parse_window(text: &str) -> Result<u64, String> {

@@ -6,6 +6,7 @@ mod limits;
 mod password;
 mod subscriptions;
 mod superuser;
+mod tokens;
 
 use std::path::PathBuf;
 
@@ -127,9 +128,13 @@ enum Command {
         #[arg(value_name = "FILTER")]
         filter: String,
     },
+    /// Revoke the tokens that a user has got so far, and close their connections
+    ///
+    /// Tokens that are issued later are accepted, if they have the claim `iat`.
+    RevokeTokens(tokens::RevokeArgs),
     /// Erase a user's memberships, sessions, queued messages, connections and retained messages
     ///
-    /// A user who can still authenticate can reconnect with a new session: remove or ban the user first. Asks for confirmation on a terminal.
+    /// A user who can still authenticate can reconnect with a new session: first revoke the user's tokens, or remove or ban the user. Asks for confirmation on a terminal.
     Erase(devices::EraseArgs),
     /// List the users
     List {
@@ -180,6 +185,7 @@ impl UserArgs {
                 Ok(())
             }
             Command::Import(args) => args.run(node, json),
+            Command::RevokeTokens(args) => args.run(node, json),
             Command::Passwd {
                 name,
                 scram,

@@ -36,6 +36,7 @@ pub(crate) async fn set_rule(node: &Node, filter: &str, retention_s: u64, bytes_
         announces_erasures: false,
         stores_qos0: false,
         user_bytes_per_day: 0,
+        restrictions: magpie_state::Restrictions::default(),
     };
     node.cluster.history.change(change).await.unwrap();
 }

@@ -444,6 +444,7 @@ async fn a_sink_from_history_continues_with_new_messages_without_a_gap_or_a_dupl
             announces_erasures: false,
             stores_qos0: false,
             user_bytes_per_day: 0,
+            restrictions: magpie_state::Restrictions::default(),
         };
         node.cluster.history.change(change).await.unwrap();
     }

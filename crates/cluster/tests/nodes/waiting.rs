@@ -41,6 +41,7 @@ async fn publish(node: &Node, messages: &[(String, String)]) {
                 owner: None,
                 original: None,
                 condition: None,
+                is_exempt: false,
             };
             let records = by_partition
                 .entry(node.cluster.partition_of(&message.topic))

@@ -167,6 +167,7 @@ mod tests {
             owner: None,
             original: None,
             condition: None,
+            is_exempt: false,
         };
         let message = Message {
             sender: Some(Text::try_from(user).expect("a short text")),

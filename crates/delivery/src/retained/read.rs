@@ -256,6 +256,7 @@ mod tests {
             }),
             original: None,
             condition: None,
+            is_exempt: false,
         };
         Retained {
             topic,

@@ -254,5 +254,6 @@ pub(crate) fn publish(from: &str, topic: &str, qos: QoS, payload: Bytes) -> Publ
         }),
         original: None,
         condition: None,
+        is_exempt: false,
     }
 }

@@ -40,7 +40,7 @@ impl ControlState {
         self.budgets.get(&node).copied()
     }
 
-    /// The estimated memory of the routes, users, ACL rules and bans, in bytes.
+    /// The estimated memory of the routes, users, ACL rules, bans and revocations, in bytes.
     #[must_use]
     pub fn memory(&self) -> u64 {
         let (users, rules, bans) = self.access.counts();

@@ -46,7 +46,7 @@ impl<'a> Charge<'a> {
         record_bytes: usize,
         is_from_outbox: bool,
     ) -> Option<Self> {
-        let user = publish.user()?;
+        let user = publish.user().filter(|_| !publish.is_exempt)?;
         let topic = publish.message.topic.as_str();
         let amendment = publish.message.amendment().map(|it| it.kind);
         let is_stored = publish.reach != Reach::RetainedOnly;
@@ -64,7 +64,8 @@ impl<'a> Charge<'a> {
         })
     }
 
-    /// As [`of`](Self::of), for the plain publish at the start of `records`.
+    /// As [`of`](Self::of), for the plain publish at the start of `records`. An exempt message
+    /// has further flags, so it is never skimmed.
     pub(super) fn of_skimmed(skimmed: &Skimmed, records: &'a [u8]) -> Option<Self> {
         let is_stored = skimmed.reach != Reach::RetainedOnly;
         let sender = skimmed.sender.clone().filter(|_| is_stored)?;

@@ -223,6 +223,7 @@ mod tests {
             }),
             original: None,
             condition: None,
+            is_exempt: false,
         };
         change(&mut publish);
         Record::Publish(publish)

@@ -91,6 +91,7 @@ impl RetainedMessages {
             // The table of idempotency keys stores it.
             key: None,
             condition: None,
+            is_exempt: false,
             ..publish.head()
         };
         encode_publish(&head, &publish.message, &mut row);

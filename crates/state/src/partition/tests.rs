@@ -105,6 +105,7 @@ fn message(to: &'static str, id: &'static str, epoch: Epoch) -> Publish {
         }),
         original: None,
         condition: None,
+        is_exempt: false,
     }
 }
 
@@ -431,5 +432,6 @@ fn will(payload: &'static [u8], delay_interval_s: u32) -> StoredWill {
         publish_ms: 5,
         permit: None,
         client_key: None,
+        is_exempt: false,
     }
 }

@@ -13,8 +13,8 @@ use super::encoding::PUBLISH;
 use super::{Permit, PublishKey, Reach};
 use crate::wire::{
     Decoded, Wire, put_bytes, put_count, put_some, put_text, read, read_bytes, read_client,
-    read_epoch, read_flags, read_if, read_packet_id, read_position, read_text, read_topic, read_u8,
-    read_u32, read_u64,
+    read_epoch, read_if, read_packet_id, read_position, read_text, read_topic, read_u8, read_u32,
+    read_u64,
 };
 use crate::{ClientId, DecodeError, Epoch, Position};
 
@@ -45,6 +45,8 @@ pub struct Publish {
     pub original: Option<u64>,
     /// Since data format 5.
     pub condition: Option<Condition>,
+    /// Whether history quotas do not apply to its sender. Since data format 8.
+    pub is_exempt: bool,
     /// The Application Message.
     pub message: Arc<Message>,
 }
@@ -101,6 +103,8 @@ pub struct PublishHead<'a> {
     pub original: Option<u64>,
     /// See [`Publish::condition`].
     pub condition: Option<Condition>,
+    /// See [`Publish::is_exempt`].
+    pub is_exempt: bool,
 }
 
 impl PublishHead<'_> {
@@ -125,6 +129,7 @@ impl PublishHead<'_> {
             || self.owner.is_some()
             || self.original.is_some()
             || self.condition.is_some()
+            || self.is_exempt
     }
 }
 
@@ -148,6 +153,8 @@ pub(super) const SCHEDULED: u8 = 0b0001_0000;
 pub(super) const PERMITTED: u8 = 0b0010_0000;
 /// This one is followed by nothing.
 const INDEX_FULL: u8 = 0b0100_0000;
+/// Marks a message that [is exempt](Publish::is_exempt).
+const EXEMPT: u8 = 0b1000_0000;
 /// This is no flag, but a byte that no [`Permit`] has. It and a [`KeyHash`] may precede the permit.
 pub(super) const WITH_KEY: u8 = 0x80;
 
@@ -177,6 +184,7 @@ impl Publish {
             owner: None,
             original: None,
             condition: None,
+            is_exempt: false,
             message,
         }
     }
@@ -196,6 +204,7 @@ impl Publish {
             owner,
             original,
             condition,
+            is_exempt,
         } = *head;
         Self {
             client: client.clone(),
@@ -209,6 +218,7 @@ impl Publish {
             owner: owner.cloned(),
             original,
             condition,
+            is_exempt,
             message,
         }
     }
@@ -261,6 +271,7 @@ impl Publish {
             owner: self.owner.as_ref(),
             original: self.original,
             condition: self.condition,
+            is_exempt: self.is_exempt,
         }
     }
 
@@ -290,11 +301,7 @@ impl Publish {
         };
         let more = match flags & MORE {
             0 => 0,
-            _ => read_flags(
-                buf,
-                "more publish flags",
-                KEY | OWNER | ORIGINAL | VERIFIED | SCHEDULED | PERMITTED | INDEX_FULL,
-            )?,
+            _ => read_u8(buf, "more publish flags")?,
         };
         let key = match more & KEY {
             0 => None,
@@ -344,6 +351,7 @@ impl Publish {
             owner,
             original,
             condition,
+            is_exempt: more & EXEMPT != 0,
             message,
         })
     }
@@ -394,6 +402,7 @@ pub(super) fn put_until_payload(head: &PublishHead<'_>, message: &Message, out: 
         owner,
         original,
         condition,
+        is_exempt,
     } = head;
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
     out.put_u8(PUBLISH);
@@ -416,6 +425,7 @@ pub(super) fn put_until_payload(head: &PublishHead<'_>, message: &Message, out: 
         out.put_u8(
             flag(key.is_some(), KEY)
                 | flag(owner.is_some(), OWNER)
+                | flag(*is_exempt, EXEMPT)
                 | flag(original.is_some(), ORIGINAL)
                 | flag(matches!(condition, Some(Condition::Verified(_))), VERIFIED)
                 | flag(

@@ -51,6 +51,7 @@ fn records_survive_a_round_trip_and_no_prefix_is_taken_for_one() {
         message: Arc::new(message.clone()),
         original: None,
         condition: None,
+        is_exempt: false,
     };
     let properties = MessageProperties {
         payload_format: Some(PayloadFormat::Utf8),
@@ -161,6 +162,7 @@ fn records_survive_a_round_trip_and_no_prefix_is_taken_for_one() {
         publish_ms: 17,
         permit: None,
         client_key: None,
+        is_exempt: false,
     }))));
 }
 
@@ -323,6 +325,7 @@ fn a_publish_is_stamped_in_place() {
         }),
         original: None,
         condition: None,
+        is_exempt: false,
     };
     let mut out = BytesMut::new();
     publish.encode(&mut out);

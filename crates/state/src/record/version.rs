@@ -86,11 +86,12 @@ impl Record {
 impl PublishHead<'_> {
     /// The oldest data format that has a publish record with this head and `message`.
     pub(super) fn version(&self, message: &Message) -> Version {
-        let Self { client: _, epoch: _, qos: _, retain: _, reach, published_ms: _, dedup: _, key, owner, original, condition } = self;
+        let Self { client: _, epoch: _, qos: _, retain: _, reach, published_ms: _, dedup: _, key, owner, original, condition, is_exempt } = self;
         let Message { topic: _, payload: _, properties: _, stamp: _, sender } = message;
         Version::IDEMPOTENCY_KEYS.when(key.is_some())
             .max(Version::RETAINED_OWNERS.when(owner.is_some()))
             .max(Version::SENDERS.when(sender.is_some()))
+            .max(Version::HISTORY_EXEMPTIONS.when(*is_exempt))
             .max(of_reach(*reach))
             .max(Version::REPLACED_PAYLOADS.when(original.is_some()))
             .max(Version::newest_of(*condition, of_condition))
@@ -115,8 +116,8 @@ const fn of_condition(condition: Condition) -> Version {
     }
 }
 
-fn of_will(StoredWill { will: _, publish_ms: _, permit, client_key }: &StoredWill) -> Version {
-    Version::WILL_PERMITS.when(permit.is_some()).max(Version::KEY_BANS.when(client_key.is_some()))
+fn of_will(StoredWill { will: _, publish_ms: _, permit, client_key, is_exempt }: &StoredWill) -> Version {
+    Version::WILL_PERMITS.when(permit.is_some()).max(Version::KEY_BANS.when(client_key.is_some())).max(Version::HISTORY_EXEMPTIONS.when(*is_exempt))
 }
 
 fn of_subscription(StoredSubscription { filter: _, options, id: _, since: _, basis }: &StoredSubscription) -> Version {

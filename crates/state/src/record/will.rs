@@ -24,6 +24,8 @@ pub struct StoredWill {
     /// The key of the client's certificate. A will with a permit is checked against its bans too.
     /// Since data format 8.
     pub client_key: Option<KeyHash>,
+    /// See [`Publish::is_exempt`](super::Publish::is_exempt).
+    pub is_exempt: bool,
 }
 
 impl Wire for StoredWill {
@@ -42,7 +44,8 @@ impl Wire for StoredWill {
             u8::from(*retain)
                 | u8::from(properties.is_some()) << 1
                 | u8::from(self.permit.is_some()) << 2
-                | u8::from(self.client_key.is_some()) << 4,
+                | u8::from(self.client_key.is_some()) << 4
+                | u8::from(self.is_exempt) << 5,
         );
         out.put_u32_le(*delay_interval_s);
         put_text(out, topic.as_str());
@@ -57,7 +60,7 @@ impl Wire for StoredWill {
     fn read(buf: &mut Bytes, _: &'static str) -> Decoded<Self> {
         let publish_ms = read_u64(buf, "publish time")?;
         let qos = read(buf, "will QoS")?;
-        let flags = read_flags(buf, "will flags", 1 | 2 | 4 | 16)?;
+        let flags = read_flags(buf, "will flags", 1 | 2 | 4 | 16 | 32)?;
         let delay_interval_s = read_u32(buf, "will delay")?;
         let topic = read_topic(buf, "will topic")?;
         let properties = match flags & 2 {
@@ -76,6 +79,7 @@ impl Wire for StoredWill {
             publish_ms,
             permit: read_if(flags & 4 != 0, buf, "will permit")?,
             client_key: read_if(flags & 16 != 0, buf, "client key")?,
+            is_exempt: flags & 32 != 0,
         })
     }
 }

@@ -234,6 +234,12 @@ impl Version {
     pub const MEMORY_CEILING: Self = Self(8);
     /// A public key can be banned, and wills and scheduled messages record their client's key.
     pub const KEY_BANS: Self = Self(8);
+    /// The tokens of a user can be revoked.
+    pub const TOKEN_REVOCATIONS: Self = Self(8);
+    /// A history rule can restrict the messages of clients.
+    pub const HISTORY_RESTRICTIONS: Self = Self(8);
+    /// A user, and so a message, can be exempt from history quotas.
+    pub const HISTORY_EXEMPTIONS: Self = Self(8);
     /// A user can exist without a password.
     pub const PASSWORDLESS_USERS: Self = Self(8);
     /// An attach can replace the session of another user.

@@ -96,6 +96,7 @@ fn publish(qos: QoS, is_rich: bool) -> Record {
         }),
         original: None,
         condition: None,
+        is_exempt: false,
     })
 }
 
@@ -135,6 +136,7 @@ fn records() -> Vec<Record> {
         publish_ms: 17,
         permit: None,
         client_key: None,
+        is_exempt: false,
     };
     let attach = |is_rich: bool| Record::Attach {
         client: phone(),

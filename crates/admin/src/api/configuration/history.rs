@@ -40,8 +40,7 @@ pub(super) async fn compare(plan: &mut Plan<'_>, wanted: &Section) -> Result<(),
 }
 
 fn compare_one(plan: &mut Plan<'_>, filter: &str, entry: &Value) -> Result<(), ApiError> {
-    let limits: HistoryLimits = parse(entry)?;
-    limits.check()?;
+    let limits = parse::<HistoryLimits>(entry)?.checked()?;
     let rule = limits.applied_to(None, stored_filter(filter)?);
     let known = find(plan.cluster, filter);
     let before = known.as_ref().map(limits_of).unwrap_or_default();

@@ -43,6 +43,7 @@ async fn set_rule(node: &TestNode, filter: &str, bytes_max: u64, now_ms: u64) {
         announces_erasures: false,
         stores_qos0: false,
         user_bytes_per_day: 0,
+        restrictions: magpie_state::Restrictions::default(),
     };
     node.cluster.history.change(change).await.unwrap();
 }

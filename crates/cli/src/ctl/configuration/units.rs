@@ -8,9 +8,10 @@ use serde_json::Value;
 use crate::ctl::history::{parse_size, parse_window, period};
 
 /// The name in the file, the name in the API, and the unit there.
-pub(super) const FIELDS: [(&str, &str, Unit); 8] = [
+pub(super) const FIELDS: [(&str, &str, Unit); 9] = [
     ("for", "for_s", Unit::Seconds),
     ("edit_within", "edit_within_s", Unit::Seconds),
+    ("expiry_intervals", "expiry_intervals_s", Unit::Seconds),
     ("timeout", "timeout_ms", Unit::Milliseconds),
     ("expires", "expires_ms", Unit::UnixMilliseconds),
     ("bytes", "bytes_max", Unit::Bytes),
@@ -32,10 +33,7 @@ pub(super) fn to_api(name: &str, value: Value) -> Result<(&str, Value), String> 
     let Some((_, api_name, unit)) = FIELDS.iter().find(|it| it.0 == name) else {
         return Ok((name, value));
     };
-    let text = value
-        .as_str()
-        .map_or_else(|| value.to_string(), str::to_owned);
-    Ok((api_name, unit.parse(text.trim())?.into()))
+    Ok((api_name, unit.to_api(&value)?))
 }
 
 /// Translates a field of the API. A number that has no exact text keeps the API's name.
@@ -43,14 +41,27 @@ pub(super) fn to_file<'a>(name: &'a str, value: &Value) -> (&'a str, Value) {
     let translated = FIELDS
         .iter()
         .find(|it| it.1 == name)
-        .and_then(|(file_name, _, unit)| match value {
-            Value::Null => Some((*file_name, Value::Null)),
-            _ => Some((*file_name, unit.format(value.as_u64()?)?.into())),
-        });
+        .and_then(|(file_name, _, unit)| Some((*file_name, unit.to_file(value)?)));
     translated.unwrap_or_else(|| (name, value.clone()))
 }
 
 impl Unit {
+    fn to_api(self, value: &Value) -> Result<Value, String> {
+        match value {
+            Value::Array(items) => items.iter().map(|it| self.to_api(it)).collect(),
+            Value::String(text) => self.parse(text.trim()).map(Value::from),
+            _ => self.parse(&value.to_string()).map(Value::from),
+        }
+    }
+
+    fn to_file(self, value: &Value) -> Option<Value> {
+        match value {
+            Value::Null => Some(Value::Null),
+            Value::Array(items) => items.iter().map(|it| self.to_file(it)).collect(),
+            _ => self.format(value.as_u64()?).map(Value::from),
+        }
+    }
+
     fn parse(self, text: &str) -> Result<u64, String> {
         match self {
             Self::Bytes => parse_size(text),

@@ -25,7 +25,10 @@ pub(super) struct LimitsArgs {
     /// Sessions of the user in the whole cluster; 0: unlimited
     #[arg(long, value_name = "N")]
     user_sessions_max: Option<u32>,
-    /// Exempt the user from all limits
+    /// Exempt the user from the quotas of history rules; =false ends that
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    history_exempt: Option<bool>,
+    /// Exempt the user from all limits except the quotas of history rules
     #[arg(long, conflicts_with = "usual")]
     exempt: bool,
     /// Reset to the configured limits, except for those given here
@@ -37,16 +40,15 @@ impl LimitsArgs {
     fn is_empty(&self) -> bool {
         let sizes = self.publish_bytes_rate.or(self.max_packet_size);
         let numbers = self.publish_rate.or(self.user_sessions_max);
-        sizes.is_none() && numbers.is_none() && !self.exempt && !self.usual
+        let has_flag = self.history_exempt.is_some() || self.exempt || self.usual;
+        sizes.is_none() && numbers.is_none() && !has_flag
     }
 
     fn over(&self, present: Limits) -> Limits {
         let before = match (self.exempt, self.usual) {
             (true, _) => Limits {
-                publish_rate: Some(0),
-                publish_bytes_rate: Some(0),
-                max_packet_size: Some(0),
-                user_sessions_max: Some(0),
+                history_exempt: present.history_exempt,
+                ..Limits::EXEMPT
             },
             (_, true) => Limits::default(),
             _ => present,
@@ -60,6 +62,7 @@ impl LimitsArgs {
             publish_bytes_rate: size(self.publish_bytes_rate).or(before.publish_bytes_rate),
             max_packet_size: packet_size.or(before.max_packet_size),
             user_sessions_max: self.user_sessions_max.or(before.user_sessions_max),
+            history_exempt: self.history_exempt.unwrap_or(before.history_exempt),
         }
     }
 }
@@ -74,7 +77,8 @@ pub(super) fn text(limits: Limits) -> String {
     let set = all
         .iter()
         .filter_map(|(name, value)| Some((name, (*value)?)));
-    let set: Vec<_> = set.map(|(name, value)| format!("{name}={value}")).collect();
+    let mut set: Vec<_> = set.map(|(name, value)| format!("{name}={value}")).collect();
+    set.extend(limits.history_exempt.then(|| "history_exempt".to_owned()));
     match set.is_empty() {
         true => "-".to_owned(),
         false => set.join(" "),

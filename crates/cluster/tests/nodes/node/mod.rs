@@ -306,6 +306,7 @@ pub(crate) const fn head(client: &ClientId, epoch: Epoch) -> PublishHead<'_> {
         owner: None,
         original: None,
         condition: None,
+        is_exempt: false,
     }
 }
 

@@ -40,6 +40,7 @@ pub(crate) fn with_will(attach: Attach, topic: &str, delay_interval_s: u32) -> A
             publish_ms: 1,
             permit: None,
             client_key: None,
+            is_exempt: false,
         })),
         ..attach
     }

@@ -48,6 +48,7 @@ pub(crate) fn encode(message: &Direct, node: NodeId, plain: bool) -> Bytes {
         owner: None,
         original: None,
         condition: None,
+        is_exempt: false,
     };
     encode_publish(&head, &message.message, &mut out);
     out.freeze()

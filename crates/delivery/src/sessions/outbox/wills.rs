@@ -129,6 +129,7 @@ mod tests {
             owner: None,
             original: None,
             condition: Some(Condition::Permitted(Permit::Client, None)),
+            is_exempt: false,
             message: Arc::new(Message {
                 topic: TopicName::from_static("will"),
                 payload: "gone".into(),

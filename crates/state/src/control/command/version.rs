@@ -7,7 +7,7 @@ use magpie_access::{Action, BanTarget, Change, Limits, PasswordHash, Rule, Scope
 
 use super::{ControlCommand, RouteChange};
 use crate::control::{Service, Slowness};
-use crate::{HistoryChange, SinkChange, SinkStart, Version};
+use crate::{HistoryChange, Restrictions, SinkChange, SinkStart, Version};
 
 /// The data format that a feature needs. It is displayed as the error for a cluster that still writes an older one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -64,6 +64,10 @@ impl Requirement {
     const PASSWORDLESS_USERS: Self =
         Self::new(Version::PASSWORDLESS_USERS, Some("no_password"), "a user without a password needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const KEY_BANS: Self = Self::new(Version::KEY_BANS, Some("target"), "a ban of a key needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    const TOKEN_REVOCATIONS: Self = Self::new(Version::TOKEN_REVOCATIONS, None, "revoking tokens needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    const ONLY_STORED: Self = Self::new(Version::HISTORY_RESTRICTIONS, Some("only_stored"), "only_stored needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    const EXPIRY_INTERVALS: Self = Self::new(Version::HISTORY_RESTRICTIONS, Some("expiry_intervals_s"), "a list of expiry intervals needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    const HISTORY_EXEMPTIONS: Self = Self::new(Version::HISTORY_EXEMPTIONS, Some("history_exempt"), "an exemption from history quotas needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const REHASH: Self = Self::new(Version::REHASH, None, "replacing an imported hash needs data format {}");
     const RULE_LISTS: Self = Self::new(Version::ACL_RULE_LISTS, None, "several rules at once need data format {}: run magpie ctl upgrade, and add them again");
     const HISTORY_ACTION: Self =
@@ -117,10 +121,13 @@ impl ControlCommand {
             Self::UseTopicMemberships => vec![Requirement::MEMBERSHIPS],
             Self::RecordBackup { started_ms: _, is_correction: false } => vec![Requirement::BACKUP_TIME],
             Self::RecordBackup { started_ms: _, is_correction: true } => vec![Requirement::BACKUP_TIME_CORRECTIONS],
-            Self::History(HistoryChange::Set { filter: _, retention_s: _, bytes_max: _, edit_within_s, announces_erasures, stores_qos0, user_bytes_per_day, now_ms: _ }) => {
+            Self::History(HistoryChange::Set { filter: _, retention_s: _, bytes_max: _, edit_within_s, announces_erasures, stores_qos0, user_bytes_per_day, restrictions, now_ms: _ }) => {
+                let Restrictions { only_stored, expiry_intervals_s } = restrictions;
+                let restrictions = [only_stored.then_some(Requirement::ONLY_STORED), (!expiry_intervals_s.is_empty()).then_some(Requirement::EXPIRY_INTERVALS)];
                 let rule = if *edit_within_s == 0 { Requirement::HISTORY } else { Requirement::EDITS };
                 let quota = (*user_bytes_per_day > 0).then_some(Requirement::HISTORY_QUOTA);
-                [rule].into_iter().chain(announces_erasures.then_some(Requirement::ERASURE_NOTICES)).chain(quota).chain(stores_qos0.then_some(Requirement::STORED_QOS0)).collect()
+                [rule].into_iter().chain(announces_erasures.then_some(Requirement::ERASURE_NOTICES)).chain(quota).chain(stores_qos0.then_some(Requirement::STORED_QOS0))
+                    .chain(restrictions.into_iter().flatten()).collect()
             }
             Self::History(HistoryChange::Remove { filter: _ }) => vec![Requirement::HISTORY],
             Self::Sinks(SinkChange::Add(sink)) => match sink.start {
@@ -160,6 +167,7 @@ fn of_access(change: &Change) -> Vec<Requirement> {
             BanTarget::Client(_) | BanTarget::User(_) | BanTarget::Address(_) | BanTarget::Network(_) => Vec::new(),
             BanTarget::Key(_) => vec![Requirement::KEY_BANS],
         },
+        Change::RevokeTokens { user: _, revocation: _ } | Change::TidyRevocations { revision: _, earlier_ms: _, later_ms: _ } => vec![Requirement::TOKEN_REVOCATIONS],
         Change::SetSuperuser { name: _, is_superuser: _ } | Change::RemoveUser { name: _ } | Change::RemoveRule { id: _ } => Vec::new(),
     }
 }
@@ -171,8 +179,8 @@ const fn of_scope(scope: Scope) -> Requirement {
     }
 }
 
-const fn of_limits(Limits { publish_rate: _, publish_bytes_rate: _, max_packet_size: _, user_sessions_max: _ }: &Limits) -> Requirement {
-    Requirement::USER_LIMITS
+const fn of_limits(Limits { publish_rate: _, publish_bytes_rate: _, max_packet_size: _, user_sessions_max: _, history_exempt }: &Limits) -> Requirement {
+    if *history_exempt { Requirement::HISTORY_EXEMPTIONS } else { Requirement::USER_LIMITS }
 }
 
 fn of_rules(rules: &[Rule]) -> impl Iterator<Item = Requirement> {

@@ -534,6 +534,7 @@ fn encode_will(new: &NewConnection<'_>, stored: &StoredWill, version: Version) -
         condition: stored
             .permit
             .map(|permit| Condition::Permitted(permit, stored.client_key)),
+        is_exempt: stored.is_exempt,
     };
     let mut record = BytesMut::new();
     publish.encode(&mut record);

@@ -90,6 +90,7 @@ fn set_quota(replica: &mut Replica, user_bytes_per_day: u64) {
         announces_erasures: false,
         stores_qos0: false,
         user_bytes_per_day,
+        restrictions: crate::Restrictions::default(),
     };
     set_rules(replica, vec![rule]);
 }

@@ -26,6 +26,7 @@ fn set(control: &mut ControlState, filter: &str, retention_s: u64, now_ms: u64) 
         announces_erasures: false,
         stores_qos0: false,
         user_bytes_per_day: 0,
+        restrictions: crate::Restrictions::default(),
     };
     change(control, set)
 }

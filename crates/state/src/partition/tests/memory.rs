@@ -58,6 +58,7 @@ fn attach(user: &'static str, id: &str, session_expiry_s: u32, will_bytes: usize
         publish_ms: 0,
         permit: None,
         client_key: None,
+        is_exempt: false,
     };
     Record::Attach {
         client: ClientId(id.try_into().unwrap()),

@@ -248,6 +248,7 @@ impl Pair {
             publish_ms: 1,
             permit: None,
             client_key: None,
+            is_exempt: false,
         });
         let attached =
             self.real

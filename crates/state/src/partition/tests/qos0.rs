@@ -31,6 +31,7 @@ fn set_option(replica: &mut Replica, stores_qos0: bool) {
         announces_erasures: false,
         stores_qos0,
         user_bytes_per_day: 1 << 10,
+        restrictions: crate::Restrictions::default(),
     }];
     let rules = HistoryCommand::Rules(HistoryRules { revision, rules });
     replica.apply(&PartitionCommand::History(rules));

@@ -520,6 +520,7 @@ fn every_child_has_the_history_rules_with_its_parents_floor() {
         announces_erasures: false,
         stores_qos0: false,
         user_bytes_per_day: 0,
+        restrictions: crate::Restrictions::default(),
     };
     rules.apply(set).unwrap();
     let mut old = Old::new();

@@ -20,6 +20,7 @@ fn history_bytes_do_not_change_and_raise_a_state_to_version_4() {
         announces_erasures: false,
         stores_qos0: false,
         user_bytes_per_day: 0,
+        restrictions: crate::Restrictions::default(),
     };
     let filter = "other".to_owned();
     for command in [set, HistoryChange::Remove { filter }].map(ControlCommand::History) {
@@ -69,6 +70,7 @@ fn gap_bytes_do_not_change_and_raise_a_state_to_version_5() {
         announces_erasures: false,
         stores_qos0: false,
         user_bytes_per_day: 0,
+        restrictions: crate::Restrictions::default(),
     };
     rules.apply(set).expect("a valid rule");
     let mut partition = PartitionState::default();
