@@ -471,4 +471,6 @@ pub(crate) enum Change {
     },
     SetRule(Option<Rule>),
     EraseUser(usize),
+    /// Revokes the tokens of a user that has this number and no device.
+    LogOut(u64),
 }

@@ -21,6 +21,7 @@ mod fleet;
 mod greed;
 mod hoarder;
 pub(crate) mod import;
+mod logouts;
 mod membership_files;
 pub(crate) mod moderator;
 pub(crate) mod operator;

@@ -82,6 +82,11 @@ pub(super) fn are_answered_rightly(record: &Record, found: &mut Found) {
                 !message.is_by_backend
                     && (is_time_in_doubt || since.sent.plus_s(EDIT_WITHIN_S) < at)
             }
+            Amended::BeforeTheWindow => message.publisher.is_some_and(|(device, _)| {
+                let lacks = |right| record.may_be_withheld(device, &message.topic, right, since);
+                record.barred_until(device, &message.topic).0 >= Some(original.span.sent)
+                    && (lacks(Right::EarlierHistory) || lacks(Right::History))
+            }),
             Amended::NotAnOriginal => original.amendment.is_some(),
         };
         if !is_right {

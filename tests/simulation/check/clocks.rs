@@ -40,7 +40,7 @@ impl Record {
     }
 
     /// Whether timestamps may have been wrong, so that what depends on them may be late.
-    pub(super) fn is_time_in_doubt(&self, span: Span) -> bool {
+    pub(crate) fn is_time_in_doubt(&self, span: Span) -> bool {
         self.credible_clocks(span).next().is_some()
     }
 

@@ -72,6 +72,10 @@ pub(crate) enum Fault {
     /// Devices with certificates reclaim their client ids, and a stolen key is banned. It needs
     /// [access](super::Plan::has_access) and [certificates](super::Plan::has_certificates).
     Fleet,
+    /// Revokes the tokens of users of its own, also while all clocks are wrong and while a node is
+    /// absent. It needs three nodes and [access](super::Plan::has_access), and occurs only once in
+    /// a plan.
+    Logouts,
     /// One user fills the [`SMALL_LIMITS`](super::SMALL_LIMITS) and a history quota. It occurs only once in a plan.
     Greed,
     /// One user fills the memory for replicated state. It needs three nodes, the tiny size

@@ -24,6 +24,7 @@ pub(crate) enum Amended {
     Missing,
     NotTheSender,
     TooLate,
+    BeforeTheWindow,
     NotAnOriginal,
 }
 
@@ -42,6 +43,7 @@ impl Amended {
             ("no message with this id", Self::Missing),
             ("authenticated sender", Self::NotTheSender),
             ("has passed", Self::TooLate),
+            ("older than the history", Self::BeforeTheWindow),
             ("name the original", Self::NotAnOriginal),
         ];
         reasons

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::api::{Request, in_path};
-use super::{backend, configuration, other_broker, receiver, token};
+use super::{backend, configuration, logouts, other_broker, receiver, token};
 use crate::plan::{CHATS, Change, EDIT_WITHIN_S, GROUPS, Plan, Right, Rule, USERS};
 use crate::record::{MemberList, Source, Span, Timeline, Withheld, outside, withheld};
 use crate::story::{count, kind, tell};
@@ -121,6 +121,7 @@ pub(crate) async fn make(world: Rc<World>, change: Change) {
         }
         Change::Configure(number) => return super::settings::change(&world, number).await,
         Change::ApplyConfigurations => return configuration::apply_generations(&world).await,
+        Change::LogOut(number) => return logouts::log_out(&world, number).await,
         Change::SetRule(rule) => return set_rule(&world, rule).await,
         Change::EraseUser(user) => erase_user(&world, user).await,
     }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::backups::{self, Backups};
 use super::{
-    ceiling, clean_start, clocks, connections, costs, deletions, fleet, greed, hoarder,
+    ceiling, clean_start, clocks, connections, costs, deletions, fleet, greed, hoarder, logouts,
     membership_files, operator, ordered_queue, outcast, partial_partition, permissions, rebalance,
     refill, rollback, slips, slowness,
 };
@@ -59,6 +59,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::LoseNewNode(_)
         | Fault::Revocations
         | Fault::Fleet
+        | Fault::Logouts
         | Fault::Greed
         | Fault::Ceiling
         | Fault::ObservedRebalance
@@ -202,6 +203,7 @@ pub(super) async fn apply(
         Fault::Greed => Box::pin(greed::observe(world)).await?,
         Fault::Ceiling => Box::pin(ceiling::observe(world)).await?,
         Fault::Revocations => Box::pin(permissions::observe(world, time)).await?,
+        Fault::Logouts => Box::pin(logouts::observe(world)).await?,
         Fault::Fleet => Box::pin(fleet::observe(world)).await?,
         Fault::Filter(filter) => filters::apply(filter, time).await,
         Fault::CrashLoop { node, every_ms } => {

@@ -129,7 +129,11 @@ async fn ban_key(world: &World, ca: &Ca) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn expect_close(world: &World, mut canary: Canary, reason: ReasonCode) -> anyhow::Result<()> {
+pub(super) async fn expect_close(
+    world: &World,
+    mut canary: Canary,
+    reason: ReasonCode,
+) -> anyhow::Result<()> {
     let travel = Duration::from_millis(world.plan.round_trip_ms() + 2 * world.plan.latency_max_ms);
     let packet = canary
         .receive(Instant::now() + CLOSED_WITHIN + travel)

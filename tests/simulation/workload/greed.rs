@@ -95,10 +95,33 @@ async fn fill_history(world: &World, greedy: &mut User, modest: &mut User) -> an
         "history has {kept} of {MODEST}'s {sent} messages"
     );
     ensure!(is_refused, "{GREEDY} exceeds the history quota");
+    exempt_from_quota(greedy).await?;
     Request::new("DELETE", rule)
         .accepting(&[404])
         .insist(world)
         .await;
+    Ok(())
+}
+
+/// A user whose quota is used up is served with a token that exempts it, and only with that.
+async fn exempt_from_quota(greedy: &mut User) -> anyhow::Result<()> {
+    for (limits, is_exempt) in [
+        (json!("exempt"), false),
+        (json!({"history_exempt": true}), true),
+    ] {
+        let claims = json!({"sub": GREEDY, "root": true, "limits": limits});
+        let mut bot = Canary::open(greedy.node, "bot", claims, |_| {}).await?;
+        let ack = bot
+            .try_publish(&greedy.chat(), &"b".repeat(1000), |_| {})
+            .await?;
+        ensure!(
+            ack.reason.is_error() != is_exempt,
+            "with {limits}, it gets {ack:?}"
+        );
+        bot.disconnect().await;
+    }
+    let accepted = greedy.request(Limit::History, 1).await?;
+    ensure!(accepted == 0, "the exemption outlasts its connection");
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 
 mod chats;
 mod clearing;
+mod history;
 mod wills;
 
 use std::time::Duration;
@@ -44,6 +45,15 @@ pub(super) async fn observe(world: &World, downtime: Duration) -> Result<(), Vio
         Box::pin(clearing::clear(world)).await.map_err(violates(
             "a chat is cleared for all devices of its user, and nobody else",
         ))?;
+        Box::pin(history::with_rule(world, history::restrict))
+            .await
+            .map_err(violates("a history rule's restrictions hold"))?;
+        Box::pin(history::with_rule(world, history::delete_while_silenced))
+            .await
+            .map_err(violates("a silenced member can only delete"))?;
+        Box::pin(history::with_rule(world, history::change_older_messages))
+            .await
+            .map_err(violates("a client changes no message before its history"))?;
         count("permissions: chats are checked");
     }
     wills::revoke(world, downtime)

@@ -282,6 +282,26 @@ impl Generator {
         }
     }
 
+    /// Adds revocations of tokens at the times of other steps, and sometimes the step that checks
+    /// them in depth. That one shifts all clocks, so what is stamped meanwhile may outlive the run.
+    pub(super) fn maybe_add_logouts(&mut self) {
+        if !self.plan.has_access || self.plan.steps.is_empty() || self.one_in(2) {
+            return;
+        }
+        for number in 0..self.rng.u64(2..6) {
+            let index = self.rng.usize(..self.plan.steps.len());
+            let at_ms = self.plan.steps[index].0;
+            let step = Step::Change(Change::LogOut(number));
+            self.plan.steps.insert(index, (at_ms, step));
+        }
+        let is_suitable = self.plan.nodes >= 3 && self.plan.distances_ms.is_empty();
+        if is_suitable && self.is_disturbed() && self.one_in(3) {
+            let step = Step::Fault(Fault::Logouts, 0);
+            self.plan.steps.push((self.at_ms, step));
+            self.plan.empty_within_s = None;
+        }
+    }
+
     fn deletion(&mut self, node: usize) -> Fault {
         if self.one_in(2) {
             let is_older = self.one_in(2);

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::deny;
 use crate::plan::Profile;
 use crate::workload::api::Request;
+use crate::workload::logouts;
 use crate::workload::slowness::canary::{Canary, SUPERUSER, join, leave, topic};
 use crate::world::World;
 
@@ -36,10 +37,14 @@ enum Case {
     BannedWithStatus,
     /// A membership allows a status topic.
     BannedWithStatusGroup,
+    /// Its tokens are revoked.
+    LoggedOut,
+    /// The same, and its token allows a status topic.
+    LoggedOutWithStatus,
 }
 
 /// Each with whether its wills are published.
-const CASES: [(Case, bool); 9] = [
+const CASES: [(Case, bool); 11] = [
     (Case::Unchanged, true),
     (Case::Removed, false),
     (Case::ReadOnly, false),
@@ -49,6 +54,8 @@ const CASES: [(Case, bool); 9] = [
     (Case::BannedGuest, false),
     (Case::BannedWithStatus, true),
     (Case::BannedWithStatusGroup, true),
+    (Case::LoggedOut, false),
+    (Case::LoggedOutWithStatus, true),
 ];
 const DELAYS_S: [u32; 2] = [0, Profile::LASTING_S];
 
@@ -149,6 +156,7 @@ impl Case {
         let (request, undo) = match self {
             Self::Unchanged => return None,
             Self::Denied => return Some(deny(world, &user, "publish", &topic).await),
+            Self::LoggedOut | Self::LoggedOutWithStatus => (logouts::revoke(&user), None),
             Self::Removed => (leave(&user, &topic), None),
             Self::ReadOnly => (join(&user, &topic).with(json!({"publish": false})), None),
             Self::Banned
@@ -165,7 +173,10 @@ impl Case {
     }
 
     const fn is_member(self) -> bool {
-        !matches!(self, Self::BannedGuest | Self::BannedWithStatus)
+        !matches!(
+            self,
+            Self::BannedGuest | Self::BannedWithStatus | Self::LoggedOutWithStatus
+        )
     }
 
     fn user(self) -> String {
@@ -174,7 +185,7 @@ impl Case {
 
     fn topic(self) -> String {
         match self {
-            Self::BannedWithStatus => topic("wills/status"),
+            Self::BannedWithStatus | Self::LoggedOutWithStatus => topic("wills/status"),
             Self::BannedWithStatusGroup => topic("wills/followed"),
             _ => topic("wills/group"),
         }

@@ -163,13 +163,37 @@ impl Canary {
         self.expect("PUBACK", is_stored).await
     }
 
+    /// Publishes at QoS 1, and returns the acknowledgement, which may be a refusal.
+    pub(crate) async fn try_publish(
+        &mut self,
+        topic: &str,
+        payload: &str,
+        adjust: impl FnOnce(&mut Publish),
+    ) -> anyhow::Result<Ack> {
+        let mut publish = self.message(topic, payload, QoS::AtLeastOnce);
+        adjust(&mut publish);
+        self.send(Packet::Publish(publish)).await?;
+        loop {
+            match self.receive(Instant::now() + ANSWER_WITHIN).await? {
+                Some(Packet::PubAck(ack)) => return Ok(ack),
+                Some(Packet::Publish(_)) => {}
+                other => bail!("{} received {other:?}", self.name),
+            }
+        }
+    }
+
     pub(crate) async fn send_message(
         &mut self,
         topic: &str,
         payload: &str,
         qos: QoS,
     ) -> anyhow::Result<()> {
-        let publish = Publish {
+        let publish = self.message(topic, payload, qos);
+        self.send(Packet::Publish(publish)).await
+    }
+
+    fn message(&mut self, topic: &str, payload: &str, qos: QoS) -> Publish {
+        Publish {
             dup: false,
             qos,
             retain: false,
@@ -179,8 +203,7 @@ impl Canary {
             subscription_ids: Default::default(),
             properties: None,
             payload: payload.to_owned().into(),
-        };
-        self.send(Packet::Publish(publish)).await
+        }
     }
 
     pub(crate) async fn expect_message(&mut self, payload: &str) -> anyhow::Result<()> {

@@ -14,6 +14,7 @@ use super::canary::{self, Canary, SUPERUSER};
 use crate::record::Violation;
 use crate::story::{count, tell};
 use crate::workload::api::{RETRY_AFTER, Request};
+use crate::workload::logouts;
 use crate::world::World;
 
 /// The promise: how long a node may ignore a ban.
@@ -28,10 +29,15 @@ pub(super) enum Revocation {
     Removal,
     Erasure,
     Ban,
+    Tokens,
 }
 
 impl Revocation {
-    pub(super) const ALL: [Self; 3] = [Self::Removal, Self::Erasure, Self::Ban];
+    pub(super) const ALL: [Self; 4] = [Self::Removal, Self::Erasure, Self::Ban, Self::Tokens];
+
+    const fn locks_out(self) -> bool {
+        matches!(self, Self::Ban | Self::Tokens)
+    }
 }
 
 /// A member with a group of its own.
@@ -102,6 +108,8 @@ impl Target {
         count(format_args!("revocation: {:?} holds", self.revocation));
         if self.revocation == Revocation::Ban {
             self.ban("DELETE").accepting(&[404]).insist(world).await;
+        }
+        if self.revocation.locks_out() {
             canary::leave(&self.user, &self.topic).insist(world).await;
         }
         Ok(())
@@ -113,6 +121,7 @@ impl Target {
             Revocation::Removal => canary::leave(&self.user, &self.topic),
             Revocation::Erasure => Request::new("DELETE", format!("users/{}/data", self.user)),
             Revocation::Ban => self.ban("PUT").with(json!({})),
+            Revocation::Tokens => logouts::revoke(&self.user),
         };
         let is_complete = |answer: Value| answer["missing"][0].is_null();
         while !request.ask(self.healthy).await.is_some_and(is_complete) {
@@ -133,7 +142,7 @@ impl Target {
             self.member = Canary::connect(self.sick, &self.user, &self.user)
                 .await
                 .ok();
-            if self.member.is_some() && self.revocation == Revocation::Ban {
+            if self.member.is_some() && self.revocation.locks_out() {
                 return Err(self.violation("connected"));
             }
         }
