@@ -45,6 +45,10 @@ def session_expiry(seconds):
     return b"\x11" + struct.pack("!I", seconds)
 
 
+def message_expiry(seconds):
+    return b"\x02" + struct.pack("!I", seconds)
+
+
 def receive_maximum(count):
     return b"\x21" + struct.pack("!H", count)
 

@@ -421,7 +421,7 @@ fn describe() {
     );
     describe_counter!(
         "magpie_publishes_denied_total",
-        "PUBLISH packets denied by the ACL."
+        "PUBLISH packets denied by the ACL, or by the restrictions of a history rule."
     );
     describe_counter!(
         "magpie_publishes_dropped_total",

@@ -18,8 +18,12 @@ NEW_ENTRIES = (
     '[history."b/#"]\nfor = "1d"\nqos0 = true\n',
     '[sinks.readings]\nfilters = ["b/#"]\nurl = "http://127.0.0.1:{port}/"\nqos0 = true\n',
     "[users.pump]\nno_password = true\n",
+    '[history."c/#"]\nfor = "1d"\nonly_stored = true\n',
+    '[history."d/#"]\nfor = "1d"\nexpiry_intervals = ["1h"]\n',
+    '[users.bot]\npassword = "correct horse"\nlimits.history_exempt = true\n',
 )
 BAN = ("ban", "add", "--dry-run", "key:" + "ab" * 32)
+REVOKE = ("user", "revoke-tokens", "ann")
 EXPLAIN = ("explain", "subscribe", "-", "$queue/j/#")
 
 
@@ -51,6 +55,7 @@ def test_features_of_format_8_wait_for_the_upgrade(magpie: Path, tmp_path: Path)
             assert node.api.get("/configuration")["configuration"]["history"] == {}
         done = node.ctl(*BAN, code=None)
         assert done.returncode and NEEDS_8 in done.stderr, done
+        assert NEEDS_8 in node.ctl(*REVOKE, code=1).stderr
         file.write_text('[settings]\n"cluster.connection_events" = true\n')
         assert NEEDS_8 in node.ctl("diff", file, code=1).stderr
         assert NEEDS_8 in node.ctl("settings", "set", "cluster.connection_events", "true").stderr
@@ -61,5 +66,6 @@ def test_features_of_format_8_wait_for_the_upgrade(magpie: Path, tmp_path: Path)
         assert queue_subscriptions(node) == ["$queue/j/#", "$share/$queue/j/#"]
         assert "messages from j/# arrive" in node.ctl(*EXPLAIN).stdout
         node.ctl(*BAN)
+        node.ctl(*REVOKE)
         file.write_text(PLAIN + "".join(entries))
         node.ctl("apply", file)

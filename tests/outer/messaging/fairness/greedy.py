@@ -2,6 +2,7 @@
 
 import asyncio
 import dataclasses
+import itertools
 import json
 import secrets
 import time
@@ -14,6 +15,7 @@ from kit.mqtt.decoding import Packet
 from messaging.fairness.chatter import Phase
 from messaging.fairness.others import REJECTED, Others
 from messaging.fairness.service import (
+    EXPIRY_S,
     HISTORY_BYTES,
     KEYS,
     PARTITIONS,
@@ -34,6 +36,7 @@ NAME = "mallory"
 PHASE_S = 7
 # More than a connection's burst, so that only the broker slows her down.
 IN_FLIGHT = 32
+NOT_AUTHORIZED = 0x87
 QUOTA_EXCEEDED = 0x97
 BYTES_PER_SECOND = int(SETTINGS["session"]["publish_bytes_rate"].removesuffix("KiB")) << 10
 LARGE = 30_000
@@ -162,6 +165,31 @@ class Greedy:
         check(await eventually(lambda: seen().keys() == {NAME, *names}), f"the watcher has seen only {seen()}")
         check(seen()[NAME] < codes.total() / 2, f"she has reached no limit: {seen()}")
         return f"{seen()[NAME]} of her {codes.total()} notices were sent"
+
+    async def unstored(self) -> str:
+        """A member of her chat must get her last message, and nothing of her flood."""
+        topic = self.service.chat(next(self.partitions), [NAME, "victim"])
+        victim = await connected(self.service.login("victim"))
+
+        def send(device: Device) -> Awaitable[Packet]:
+            device.transport.write(packets.publish(topic, bytes(LARGE)))
+            return device.attempt(topic, "retained", retain=True)
+
+        codes = await self.flood(send, lambda it: it.total() > 0, in_flight=1)
+        check(codes.keys() == {NOT_AUTHORIZED}, f"she has got {shown(codes)}")
+        await self.devices[0].attempt(topic, "last")
+        check(await eventually(victim.messages), "her last message is not delivered")
+        check(victim.messages() == {(topic, "last")}, f"the victim has got {len(victim.deliveries)} messages")
+        return shown(codes)
+
+    async def expiry(self) -> str:
+        topic = self.own_chat()
+        lifetimes = itertools.cycle(range(1, 17))
+        codes = await self.flood(lambda it: it.attempt(topic, "x", properties=packets.message_expiry(next(lifetimes))), lambda it: it.total() > 16, in_flight=2)
+        check(codes.keys() == {NOT_AUTHORIZED}, f"she has got {shown(codes)}")
+        allowed = await self.devices[0].attempt(topic, "x", properties=packets.message_expiry(EXPIRY_S))
+        check(allowed.code == 0, f"the allowed interval gets {allowed.code:#x}")
+        return shown(codes)
 
     def is_named(self, limit: str, setting: str | None) -> None:
         """On every node, she is first in `ctl top`, and in the alarm about the setting."""

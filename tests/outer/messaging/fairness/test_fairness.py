@@ -21,6 +21,8 @@ ACTS = (
     pytest.param(Greedy.retained, "retained_bytes", "retained_bytes_max", id="fills_the_retained_bytes"),
     pytest.param(Greedy.mutes, None, None, id="mutes_a_long_topic"),
     pytest.param(Greedy.typing, None, None, id="types"),
+    pytest.param(Greedy.unstored, None, None, id="floods_a_chat_at_qos_0"),
+    pytest.param(Greedy.expiry, None, None, id="staggers_the_expiry_of_her_messages"),
     pytest.param(Greedy.sink, None, None, id="writes_what_a_sink_rejects"),
     pytest.param(Greedy.queue, "queued_bytes", "message_hold_bytes", id="fills_the_queues"),
 )

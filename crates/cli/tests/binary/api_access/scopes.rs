@@ -91,6 +91,7 @@ const EXPECTED: [(&str, &[&str]); 8] = [
             "PUT /users/{name}/memberships/{filter}",
             "DELETE /users/{name}/memberships/{filter}",
             "POST /memberships",
+            "DELETE /users/{name}/tokens",
             "DELETE /users/{name}/data",
             "DELETE /messages/{topic}",
             "DELETE /messages/{topic}/{id}",

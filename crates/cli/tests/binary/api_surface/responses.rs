@@ -159,6 +159,7 @@ fn users(api: &mut Api, cluster: &Cluster) {
         let preview = api.call("POST /acl/preview?nodes=all", &deny, 200);
         preview["clients"][0].is_object() && preview["away"]["clients"][0].is_object()
     });
+    api.call("DELETE /users/bob/tokens?for_s=60", &NO_BODY, 200);
     api.call("DELETE /users/bob/data", &NO_BODY, 200);
     api.delete("/users/bob", 204);
     api.call("GET /users/bob", &NO_BODY, 404);

@@ -274,6 +274,10 @@ fn the_quota_counts_every_way_into_history() {
             ..amending(AmendmentKind::Edit, 400)
         },
         amending(AmendmentKind::Delete, 200),
+        Publish {
+            is_exempt: true,
+            ..plain(2000)
+        },
         from("eve", "other", 2000),
         from("", "chat/1", 2000),
         from("ann", "chat/1", 1000),
