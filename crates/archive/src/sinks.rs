@@ -10,6 +10,7 @@
 //! | `page` | a partition's leader | reads the messages that follow a cursor |
 //! | `dead_letter` | a partition's leader | composes the copy of a rejected message |
 //! | `rejections` | every node | decides when rejected messages pause a sink |
+//! | `origin` | every node | finds the users who have caused a rejected message |
 //! | `skips` | every node | counts the messages that bypass the backlogs |
 //! | `status` | a partition's leader | reports the lag and the skipped messages |
 //! | `budget` | the control group's leader | suspends sinks, and sets the gauges |
@@ -20,6 +21,7 @@ mod budget;
 mod dead_letter;
 mod deliver;
 mod handle;
+mod origin;
 mod outlet;
 mod page;
 mod rejections;

@@ -6,6 +6,7 @@ use magpie_state::Sink;
 
 /// The user property that marks a dead letter. Its value is the name of the sink.
 const MARK: &str = "magpie-dead-letter";
+const ORIGINAL_TOPIC: &str = "magpie-original-topic";
 
 /// Returns `None` if the message is a dead letter of one of `all` sinks, so that they cannot pass one back and forth. The mark alone does not
 /// make it one, because any publisher can set that. A message above `bytes_max` loses its payload and properties.
@@ -28,7 +29,7 @@ pub(super) fn of(
     let mut added = vec![
         (MARK, sink.name.clone()),
         ("magpie-reason", reason.to_owned()),
-        ("magpie-original-topic", original.topic.as_str().to_owned()),
+        (ORIGINAL_TOPIC, original.topic.as_str().to_owned()),
         ("magpie-original-id", event.id.to_string()),
         ("magpie-original-time", event.published_ms.to_string()),
     ];
@@ -51,6 +52,14 @@ pub(super) fn of(
 /// Whether the message is one of this sink's own dead letters, which it never sends.
 pub(super) fn is_from(sink: &Sink, message: &Message) -> bool {
     message.topic.as_str() == sink.dead_letter_topic && mark_of(message) == Some(sink.name.as_str())
+}
+
+/// The topic of the rejected message, if this one claims to be its dead letter.
+pub(super) fn original_topic(message: &Message) -> Option<&str> {
+    mark_of(message)?;
+    let mut pairs = message.properties.as_ref()?.user_properties.iter();
+    let (_, topic) = pairs.find(|it| it.0.as_str() == ORIGINAL_TOPIC)?;
+    Some(topic.as_str())
 }
 
 fn mark_of(message: &Message) -> Option<&str> {

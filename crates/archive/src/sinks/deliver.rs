@@ -235,8 +235,8 @@ impl<'a> Delivery<'a> {
                     self.batch.halve(count - accepted);
                 }
                 FailureKind::RejectedBatch | FailureKind::RejectedEvent => {
-                    let sender = events[accepted].message.sender.as_ref();
-                    if outlet.rejections.lock().add(sender, outlet.pause_senders) {
+                    let message = &events[accepted].message;
+                    if outlet.rejections.lock().add(message, outlet.pause_senders) {
                         let reason = format!(
                             "the receiver has rejected {REJECTIONS_MAX} messages in a row: {reason}"
                         );
