@@ -20,6 +20,7 @@ mod retained;
 mod sensors;
 mod sessions;
 mod wills;
+mod withdrawals;
 mod workers;
 
 use std::fmt::Display;
@@ -70,6 +71,9 @@ pub(crate) fn safety(record: &Record) -> Vec<Violation> {
     wills::precede_later_messages(record, &mut found);
     order::is_the_same_for_all(record, &mut found);
     push::names_only_recipients(record, &mut found);
+    withdrawals::previews_are_current(record, &mut found);
+    withdrawals::senders_are_real(record, &mut found);
+    withdrawals::have_a_cause(record, &mut found);
     workers::share_exactly_once(record, &mut found);
     workers::sink_gives_up_nothing_else(record, &mut found);
     sensors::lists_are_accurate(record, &mut found);
@@ -87,6 +91,8 @@ pub(crate) fn liveness_while_offline(record: &Record) -> Vec<Violation> {
     chats::markers_reach_other_devices(record, &mut found);
     chats::push_names_unread_members(record, &mut found);
     chats::push_reports_mentions(record, &mut found);
+    withdrawals::no_sender_is_missing(record, &mut found);
+    withdrawals::reach_the_recipients(record, &mut found);
     wills::due_ones_are_published(record, &mut found);
     found.0
 }

@@ -3,6 +3,7 @@
 mod amendments;
 mod chats;
 mod payload;
+mod push;
 pub(crate) mod sensors;
 mod time;
 
@@ -14,6 +15,7 @@ pub(crate) use chats::{
     CacheReport, ChatNotice, ChatRow, ChatView, MarkRequest, MemberPush, position_of,
 };
 pub(crate) use payload::{MessageId, PREVIEW_BYTES, REPLACED};
+pub(crate) use push::{Preview, PushEvent};
 pub(crate) use time::{At, Span, Timeline};
 
 use crate::plan::{GROUPS, LIVE, Leave, Plan, Right, Rule, USERS};
@@ -31,6 +33,8 @@ pub(crate) struct Record {
     pub(crate) reads: Vec<HistoryRead>,
     pub(crate) pushes: Vec<Push>,
     pub(crate) member_pushes: Vec<MemberPush>,
+    pub(crate) push_events: Vec<PushEvent>,
+    pub(crate) withdrawals: Vec<PushEvent>,
     pub(crate) member_lists: Vec<MemberList>,
     pub(crate) marks: Vec<MarkRequest>,
     pub(crate) views: Vec<ChatView>,
@@ -225,6 +229,15 @@ pub(crate) struct HistoryRead {
     pub(crate) resumes: Option<usize>,
     /// Set for the dump of one user.
     pub(crate) only_sender: Option<usize>,
+    pub(crate) kinds: Kinds,
+}
+
+/// The filters of a read.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(crate) struct Kinds {
+    pub(crate) without_quiet: bool,
+    /// The user property `magpie-mention` must name this user.
+    pub(crate) mentioning: Option<usize>,
 }
 
 /// A device that a push event has named.
@@ -386,6 +399,8 @@ impl Record {
             reads: Vec::new(),
             pushes: Vec::new(),
             member_pushes: Vec::new(),
+            push_events: Vec::new(),
+            withdrawals: Vec::new(),
             member_lists: Vec::new(),
             marks: Vec::new(),
             views: Vec::new(),

@@ -299,6 +299,10 @@ fn describe_push() {
         "Push events published for the partitions that this node leads.",
     );
     count(
+        "magpie_push_withdrawals_total",
+        "Events that withdraw a deleted message, for the partitions that this node leads.",
+    );
+    count(
         "magpie_push_notifications_total",
         "Clients named in those push events, counted once per event.",
     );

@@ -11,11 +11,17 @@
 //! The cursor does not hold back the log. Rounds read the topic index, which keeps a trimmed message for as long as a session has not
 //! acknowledged it, or until the cursor passes it if a replay has yet to bring it. For `member_push_filters`, the recipients are the
 //! members of a chat, who need no session; their trimmed messages come from history.
+//!
+//! An event previews the current version of its message (`preview.rs`). Between its rounds, the
+//! leader withdraws the events of deleted messages (`withdrawal.rs`).
 
 mod event;
 mod pace;
+mod preview;
 pub(crate) mod recipients;
 mod round;
+mod sent;
+mod withdrawal;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +42,7 @@ use tokio::time::Instant;
 use pace::Pace;
 use recipients::Place;
 use round::{Round, Summary};
+use sent::SentEvents;
 
 const LOG: &str = "magpie_cluster::sessions::push";
 
@@ -135,6 +142,11 @@ impl Push {
         }
     }
 
+    /// A command ends with the event that reaches this size.
+    fn step_bytes_max(&self) -> usize {
+        STEP_BYTES_MAX.min(self.config.settings.get().outbox_bytes_max.as_u64() / 4) as usize
+    }
+
     /// Keeps pace in the partitions that this node does not lead. Never returns.
     async fn follow(&self) {
         loop {
@@ -167,6 +179,8 @@ async fn lead(push: Arc<Push>, partition: PartitionId, group: Partition) {
         group: &group,
         searched: Position::START,
         unreadable_since: None,
+        interrupted: None,
+        sent: None,
         lag: LeaderGauges::new(partition, &["magpie_push_lag_seconds"]),
     };
     let mut next_round = rounds(LOOK_EVERY);
@@ -196,6 +210,10 @@ struct Leader<'a> {
     searched: Position,
     /// The first of the latest failures to read a round's messages.
     unreadable_since: Option<Instant>,
+    /// If an erasure has interrupted a round: the end of its wait for progress reports.
+    interrupted: Option<Instant>,
+    /// `None` until the withdrawals have begun.
+    sent: Option<SentEvents>,
     lag: LeaderGauges,
 }
 
@@ -204,9 +222,16 @@ impl Leader<'_> {
     async fn advance(&mut self, cursor: Option<PushCursor>, pace: &mut Pace) -> Option<()> {
         let trimmed = Position::end_of(self.group.with_state(PartitionState::trimmed));
         let Some(cursor) = cursor else {
+            self.sent = None;
             // Messages that were queued long before push events were switched on cause none.
             return self.skip(None, trimmed, pace).await;
         };
+        if self.sent.is_some() {
+            // After a failure, the next look repeats it. Push events need not wait for that.
+            let _ = self.withdraw().await;
+        } else if self.push.control.allows(Version::WITHDRAWALS) {
+            return self.begin_withdrawals().await;
+        }
         let after = cursor.after.max(self.searched);
         let upto = match &cursor.round {
             Some(open) => open.upto,
@@ -225,6 +250,7 @@ impl Leader<'_> {
         let config = &self.push.config;
         round.bytes_max = 4 * config.buffer_bytes(round::ROUND_BYTES_MAX / 4, config.partitions);
         round.keeps_mentions = self.push.control.allows(Version::MENTIONS);
+        let read_at = Position::end_of(self.group.applied());
         let Some(upto) = self.read(&mut round, &index, after, upto).await else {
             // The age of the messages is unknown, but at least this.
             let since = *self.unreadable_since.get_or_insert_with(Instant::now);
@@ -235,6 +261,7 @@ impl Leader<'_> {
         self.unreadable_since = None;
         if round.is_empty() && cursor.round.is_none() {
             self.searched = upto;
+            self.interrupted = None;
             self.lag.set([0]);
             // Keep the cursor recent, or a filter that is added later would cause events for old messages.
             return match cursor.after < trimmed {
@@ -242,8 +269,10 @@ impl Leader<'_> {
                 false => Some(()),
             };
         }
-        let published = self.publish(cursor, upto, round).await;
-        pace.restart(Instant::now());
+        let published = self.publish(cursor, upto, round, read_at).await;
+        if self.interrupted.is_none() {
+            pace.restart(Instant::now());
+        }
         published
     }
 
@@ -260,7 +289,8 @@ impl Leader<'_> {
             || Position::end_of(self.group.with_state(PartitionState::trimmed)).clamp(after, upto);
         let (before, history) = (trimmed(), &self.push.history);
         let now_ms = self.push.partitions.clock.earlier_ms();
-        let reading = round.read_history(history, self.partition, after, before, now_ms);
+        let source = (self.partition, self.group.applied());
+        let reading = round.read_history(history, source, after, before, now_ms);
         tokio::time::timeout(self.push.config.publish_deadline, reading)
             .await
             .ok()??;
@@ -279,8 +309,14 @@ impl Leader<'_> {
         Some(())
     }
 
-    /// Publishes the remaining events of the round that ends at `upto`.
-    async fn publish(&self, mut cursor: PushCursor, upto: Position, round: Round) -> Option<()> {
+    /// Publishes the remaining events of the round that ends at `upto`, and was read after `read_at`.
+    async fn publish(
+        &mut self,
+        mut cursor: PushCursor,
+        upto: Position,
+        round: Round,
+        read_at: Position,
+    ) -> Option<()> {
         let Push {
             partitions, config, ..
         } = self.push;
@@ -288,8 +324,8 @@ impl Leader<'_> {
         let (summaries, mut after) = round.remaining(cursor.round.as_ref());
         let mut rest: &[Summary] = &summaries;
         let wait_until = Instant::now() + config.down_after + PROGRESS_SLACK;
-        let bytes_max =
-            STEP_BYTES_MAX.min(config.settings.get().outbox_bytes_max.as_u64() / 4) as usize;
+        let wait_until = self.interrupted.take().unwrap_or(wait_until);
+        let bytes_max = self.push.step_bytes_max();
         loop {
             self.lag
                 .set([partitions.clock.earlier_ms().saturating_sub(oldest_ms) / 1000]);
@@ -316,13 +352,24 @@ impl Leader<'_> {
             };
             let Some(mut page) = page else {
                 tokio::time::sleep(LOOK_EVERY).await;
+                if self.is_outdated(rest, read_at) {
+                    // Only a round that waits anyway is read again, or a user could stop all rounds.
+                    magpie_failpoint::case!("an erasure interrupts a round of push events");
+                    self.interrupted = Some(wait_until);
+                    return None;
+                }
                 continue;
             };
             page.retain_notified(rest);
             let policy = Arc::clone(&self.push.access.policy().borrow());
             page.retain_permitted(&policy, partitions.clock.earlier_ms());
             let mark = self.push.control.mark();
-            let events = event::compose(self.partition, mark, rest, page, bytes_max);
+            let previews = self.previews(rest, &page, read_at).await;
+            let events = event::compose(self.partition, mark, rest, page, &previews, bytes_max);
+            // The events count as sent even if the outcome of their command stays unknown.
+            if let Some(sent) = &mut self.sent {
+                events.sent.into_iter().for_each(|it| sent.add(it));
+            }
             let Place { message, client } = events.next;
             (rest, after) = (&rest[message..], client);
             let to = match rest.first() {
@@ -356,6 +403,17 @@ impl Leader<'_> {
             }
             cursor = to;
         }
+    }
+
+    /// Whether an erasure after `read_at` may have changed one of these summaries.
+    fn is_outdated(&self, summaries: &[Summary], read_at: Position) -> bool {
+        let (newest, last_forgotten, erasures) = self.group.with_state(|state| {
+            let pending = state.pending_erasures();
+            let last_forgotten = pending.progress().last_forgotten;
+            (pending.newest(), last_forgotten, state.erasures().clone())
+        });
+        last_forgotten > read_at
+            || (newest > read_at && summaries.iter().any(|it| it.is_outdated(&erasures)))
     }
 }
 

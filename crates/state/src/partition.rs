@@ -122,7 +122,7 @@ pub struct PartitionState {
     received: received::Received,
     keys: keys::Keys,
     events: events::Events,
-    push_cursor: Option<PushCursor>,
+    push_cursors: chats::push::PushCursors,
     fences: fences::Fences,
     predecessors: predecessors::Predecessors,
     connections: Connections,
@@ -433,7 +433,10 @@ impl StateMachine for PartitionState {
                     .emit(now_ms, is_on, &mut self.outbox, bytes_max, changed);
             }
             PartitionCommand::Push(step) => {
-                step.apply(&mut self.push_cursor, &mut self.outbox, changed)
+                self.push_cursors.push(*step, &mut self.outbox, changed);
+            }
+            PartitionCommand::Withdraw(step) => {
+                self.push_cursors.withdraw(*step, &mut self.outbox, changed);
             }
             PartitionCommand::ExpireRetained { now_ms } => self.retained.expire(now_ms, changed),
             PartitionCommand::ConfirmMemberships { upto } => {

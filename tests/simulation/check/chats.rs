@@ -15,7 +15,7 @@ fn is_member(withheld: &Withheld) -> bool {
 
 impl Record {
     /// The moment since which a user is certainly a member, without a break until `at`; otherwise `NEVER`.
-    fn member_since(&self, user: usize, at: At) -> At {
+    pub(super) fn member_since(&self, user: usize, at: At) -> At {
         let since = self.access[&Source::Membership(user, 0)].certain_since(at, is_member);
         since.unwrap_or(At::NEVER)
     }
@@ -37,7 +37,7 @@ impl Record {
     }
 
     /// Whether the mute may have this value at some time in `span`.
-    fn may_be_muted(&self, user: usize, span: Span, is_muted: bool) -> bool {
+    pub(super) fn may_be_muted(&self, user: usize, span: Span, is_muted: bool) -> bool {
         let mut certain = self
             .certain_marks(user, span)
             .filter(|it| it.is_muted.is_some());
@@ -54,7 +54,7 @@ impl Record {
     }
 
     /// Whether a message stays unread by a user who certainly may read it.
-    fn stays_unread(&self, user: usize, message: &Message) -> bool {
+    pub(super) fn stays_unread(&self, user: usize, message: &Message) -> bool {
         let is_denied = self
             .access
             .keys()
@@ -74,7 +74,7 @@ impl Record {
 }
 
 /// `None` unless it has one known id.
-fn position(message: &Message) -> Option<u64> {
+pub(super) fn position(message: &Message) -> Option<u64> {
     message
         .id
         .as_deref()
@@ -229,14 +229,8 @@ pub(super) fn push_spares_the_others(record: &Record, found: &mut Found) {
         let (user, message) = (push.user, record.message(push.newest));
         let (sent, answered) = (message.span.sent, push.at);
         let membership = &record.access[&Source::Membership(user, 0)];
-        // The members are looked up after `cluster.push_delay`.
-        let delay_s = if record.plan.settings["cluster.push_delay"] == "3s" {
-            2
-        } else {
-            0
-        };
         let lookup = Span {
-            sent: sent.plus_s(delay_s),
+            sent: record.earliest_push(message),
             answered,
         };
         let is_calm = !record.is_disturbed(sent, answered);

@@ -4,7 +4,7 @@ use super::owed::follows;
 use super::{Found, excuses};
 use crate::os::EPOCH_MS;
 use crate::plan::{Right, Rule};
-use crate::record::{At, HistoryRead, Kind, MessageId, Record, Session, Span};
+use crate::record::{At, HistoryRead, Kind, Kinds, MessageId, Record, Session, Span};
 
 impl Record {
     /// Whether the history rule has certainly kept all messages of this time.
@@ -13,6 +13,16 @@ impl Record {
             .rule
             .certain_since(until, |it| *it == Some(Rule::Ample));
         since.is_some_and(|it| it < from)
+    }
+
+    /// Whether a message passes the filters of a read.
+    fn is_of(&self, id: MessageId, kinds: Kinds) -> bool {
+        let message = self.message(id);
+        let is_selected = !(kinds.without_quiet && message.is_quiet)
+            && kinds
+                .mentioning
+                .is_none_or(|it| self.mentioned(id) == Some(it));
+        is_selected || message.amendment.is_some()
     }
 
     /// Whether a longer period was requested before a message expired, and was not yet confirmed at the time of a read.
@@ -60,6 +70,7 @@ pub(super) fn is_complete(record: &Record, read: &HistoryRead, found: &mut Found
     }
     for (id, message) in record.accepted(&read.topic, answered) {
         let is_wanted = message.span.precedes(read.span)
+            && record.is_of(id, read.kinds)
             && read.only_sender.is_none_or(|it| message.user == Some(it))
             && read.after.is_none_or(|it| follows(record, message, it));
         if !is_wanted || read.messages.contains(&id) {
@@ -103,7 +114,8 @@ pub(super) fn resumes_exactly(record: &Record, read: &HistoryRead, found: &mut F
     if read.has_gap && is_kept {
         violate("`upto` causes no false gap", &"a gap");
     }
-    for (id, message) in record.accepted(&read.topic, whole.answered) {
+    let accepted = record.accepted(&read.topic, whole.answered);
+    for (id, message) in accepted.filter(|it| record.is_of(it.0, read.kinds)) {
         let (before, after) = (earlier.messages.contains(&id), read.messages.contains(&id));
         let is_since = earlier.span.precedes(message.span)
             || (is_kept && earlier.device.is_none() && whole.sent < message.span.sent);
@@ -123,6 +135,7 @@ pub(super) fn has_nothing_else(record: &Record, read: &HistoryRead, found: &mut 
             && it.after.is_none()
             && it.resumes.is_none()
             && it.only_sender.is_none()
+            && it.kinds == Kinds::default()
             && it.span.precedes(read.span)
     };
     let earlier: Vec<_> = record.reads.iter().filter(is_whole).collect();
@@ -149,6 +162,8 @@ pub(super) fn has_nothing_else(record: &Record, read: &HistoryRead, found: &mut 
             .is_some_and(|it| it == *id || follows(record, record.message(it), *id))
         {
             "a page starts where it is asked to"
+        } else if !record.is_of(*id, read.kinds) {
+            "a page has only the kinds that it is asked for"
         } else if record.erased(*id).min(record.expired(message)) < read.span.sent {
             "an erased or expired message is not in history"
         } else if earlier.iter().any(was_gone) {

@@ -9,8 +9,10 @@ use tokio::time::sleep;
 use super::api::{RETRY_AFTER, Request, in_path};
 use super::token;
 use crate::os::EPOCH_MS;
-use crate::plan::{Amend, CHAT, Call, MODERATOR, QUEUE_LIMIT};
-use crate::record::{Amended, At, Erased, HistoryRead, Message, MessageId, Record, Schedule, Span};
+use crate::plan::{Amend, CHAT, Call, MODERATOR, QUEUE_LIMIT, USERS};
+use crate::record::{
+    Amended, At, Erased, HistoryRead, Kinds, Message, MessageId, Record, Schedule, Span,
+};
 use crate::story::{count, kind, tell};
 use crate::world::World;
 
@@ -46,7 +48,11 @@ pub(crate) async fn call(world: Rc<World>, call: Call) {
                 publish(&world, id).await;
             }
         }
-        Call::ReadHistory { topic, limit, back } => read_history(&world, &topic, limit, back).await,
+        Call::ReadHistory { topic, limit, back } => {
+            read_history(&world, &topic, limit, back).await;
+            let kinds = next_kinds(&world.record.borrow());
+            read_kinds(&world, &topic, limit, back, kinds).await;
+        }
         Call::Resume { topic } => resume(&world, &topic).await,
         Call::Dump { of, limit } => super::dumps::dump(&world, of, limit).await,
         Call::Mark(user, mark) => super::chats::mark_by_http(&world, user, mark).await,
@@ -209,25 +215,48 @@ async fn erase(world: &World, erased: Erased, path: String) -> bool {
 
 /// Reads all pages, each from any node.
 pub(crate) async fn read_history(world: &World, topic: &str, limit: u32, back: Option<usize>) {
+    read_kinds(world, topic, limit, back, Kinds::default()).await;
+}
+
+/// Takes turns among the filters and their combination.
+fn next_kinds(record: &Record) -> Kinds {
+    let filtered = record
+        .reads
+        .iter()
+        .filter(|it| it.kinds != Kinds::default());
+    let turn = filtered.count();
+    Kinds {
+        without_quiet: turn % 3 != 1,
+        mentioning: (turn % 3 != 0).then_some(turn / 3 % USERS),
+    }
+}
+
+async fn read_kinds(world: &World, topic: &str, limit: u32, back: Option<usize>, kinds: Kinds) {
     let (after, cursor) = back
         .and_then(|it| world.record.borrow().recent(topic, it))
         .unzip();
-    read_pages(world, begin_read(topic, after), limit, cursor).await;
+    let read = HistoryRead {
+        kinds,
+        ..begin_read(topic, after)
+    };
+    read_pages(world, read, limit, cursor).await;
 }
 
 /// Continues the topic's last read from its `upto`.
 pub(crate) async fn resume(world: &World, topic: &str) {
-    let (resumes, upto) = {
+    let (resumes, upto, kinds) = {
         let reads = &world.record.borrow().reads;
         let last = reads
             .iter()
             .rposition(|it| it.topic == topic && it.upto.is_some());
-        (last, last.and_then(|it| reads[it].upto.clone()))
+        let kinds = last.map(|it| reads[it].kinds).unwrap_or_default();
+        (last, last.and_then(|it| reads[it].upto.clone()), kinds)
     };
     read_pages(
         world,
         HistoryRead {
             resumes,
+            kinds,
             ..begin_read(topic, None)
         },
         5,
@@ -239,9 +268,14 @@ pub(crate) async fn resume(world: &World, topic: &str) {
 async fn read_pages(world: &World, mut read: HistoryRead, limit: u32, mut cursor: Option<String>) {
     let (topic, after) = (&read.topic.clone(), read.after);
     let name = if cursor.is_some() { "after" } else { "before" };
+    let mut filters = format!("without_quiet={}", read.kinds.without_quiet);
+    if let Some(user) = read.kinds.mentioning {
+        filters += "&property_name=magpie-mention&property_value=";
+        filters += &token::user_name(user);
+    }
     while read.is_partial {
         let from = cursor.map(|it| format!("&{name}={it}")).unwrap_or_default();
-        let path = format!("messages/{}?limit={limit}{from}", in_path(topic));
+        let path = format!("messages/{}?limit={limit}&{filters}{from}", in_path(topic));
         let page = Request::new("GET", path)
             .accepting(&[404])
             .insist(world)
@@ -252,6 +286,9 @@ async fn read_pages(world: &World, mut read: HistoryRead, limit: u32, mut cursor
                 record.violate("a rule covers its topics", format_args!("{topic}: {page}"));
             }
             return;
+        }
+        if read.kinds != Kinds::default() {
+            count("history: a page by kind");
         }
         add_page(&mut record, &mut read, &page);
         cursor = page["next"].as_str().map(String::from);
@@ -280,6 +317,7 @@ pub(super) fn begin_read(topic: &str, after: Option<MessageId>) -> HistoryRead {
         upto: None,
         resumes: None,
         only_sender: None,
+        kinds: Kinds::default(),
     }
 }
 

@@ -1,17 +1,19 @@
-//! The JSON of push events.
+//! The JSON of push events and their withdrawals.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use magpie_codec::{ClusterMark, MessageId};
+use magpie_codec::{ClusterMark, MessageId, TopicName};
 use magpie_partitions::proto::Recipient;
-use magpie_state::PartitionId;
+use magpie_state::{PartitionId, Position};
 use serde::Serialize;
 
-use super::recipients::{Page, Place};
+use super::preview::Previews;
+use super::recipients::{Page, Place, name_of};
 use super::round::Summary;
+use super::sent::{Name, SentEvent};
 
 /// An event ends with the client that brings its list to this size. Further clients get another event.
 const CLIENTS_BYTES: usize = 32 << 10;
@@ -20,6 +22,8 @@ const CLIENTS_BYTES: usize = 32 << 10;
 #[derive(Debug)]
 pub(super) struct Events {
     pub(super) payloads: Vec<Bytes>,
+    /// One for each payload.
+    pub(super) sent: Vec<SentEvent>,
     /// The number of clients that they name.
     pub(super) clients: u64,
     /// The round continues here.
@@ -32,6 +36,10 @@ struct Event<'a> {
     id: String,
     time_ms: u64,
     sender: Option<&'a str>,
+    /// Maps the senders of the interval to the ids of their newest messages.
+    senders: BTreeMap<&'a str, String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    more_senders: bool,
     count: u64,
     payload_bytes: usize,
     #[serde(flatten)]
@@ -41,6 +49,14 @@ struct Event<'a> {
     /// Maps the named users who have an unread mention to its id.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     mentions: BTreeMap<&'a str, String>,
+}
+
+#[derive(Serialize)]
+struct Withdrawal<'a> {
+    topic: &'a str,
+    id: String,
+    #[serde(flatten)]
+    named: Named<'a>,
 }
 
 #[derive(Serialize)]
@@ -70,16 +86,22 @@ pub(super) fn compose(
     mark: ClusterMark,
     summaries: &[Summary],
     page: Page,
+    previews: &Previews,
     bytes_max: usize,
 ) -> Events {
     let mut events = Events {
         payloads: Vec::new(),
+        sent: Vec::new(),
         clients: 0,
         next: page.next,
     };
     let (mut rest, mut bytes) = (&page.recipients[..], 0);
-    let id_of = |it: &Summary| MessageId::new(partition.0, it.newest.position.0, mark).to_string();
-    let mention_id = |it: &Recipient| summaries[it.message as usize].mention_of(it).map(id_of);
+    let id_of = |it: Position| MessageId::new(partition.0, it.0, mark).to_string();
+    let mention = |it: &Recipient| {
+        let summary = summaries[it.message as usize].mention_of(it)?;
+        Some(summary.newest.position)
+    };
+    let mention_id = |it: &Recipient| mention(it).map(id_of);
     while let Some(first) = rest.first() {
         let summary_for = |it: &Recipient| summaries[it.message as usize].seen_by(it);
         let (summary, mut listed) = (summary_for(first), 0);
@@ -90,20 +112,23 @@ pub(super) fn compose(
             fits
         });
         let (named, others) = rest.split_at(fitting.count());
-        let clients = named.iter().map(|it| (&*it.client, it.user.as_deref()));
-        let preview = summary.preview.as_deref();
+        let names = Vec::from_iter(named.iter().map(name_of));
+        let senders = summary.senders.newest.iter();
+        let (payload_bytes, preview) = previews.of(summary);
         let payload = json(&Event {
             topic: summary.newest.topic.as_str(),
-            id: id_of(summary),
+            id: id_of(summary.newest.position),
             time_ms: summary.published_ms,
             sender: summary.sender.as_deref(),
+            senders: senders
+                .clone()
+                .map(|it| (it.0.as_str(), id_of(it.1)))
+                .collect(),
+            more_senders: summary.senders.has_more,
             count: summary.count,
-            payload_bytes: summary.payload_bytes,
-            preview: preview.map(|start| Preview::new(start, summary.payload_bytes)),
-            named: match summary.by_membership {
-                true => Named::Users(clients.map(|it| it.0).collect()),
-                false => Named::Clients(clients.collect()),
-            },
+            payload_bytes,
+            preview: preview.map(|start| Preview::new(start, payload_bytes)),
+            named: Named::new(&names, summary.by_membership),
             mentions: named
                 .iter()
                 .filter_map(|it| Some((&*it.client, mention_id(it)?)))
@@ -111,6 +136,14 @@ pub(super) fn compose(
         });
         bytes += payload.len();
         events.payloads.push(payload.into());
+        let mut positions = BTreeSet::from([summary.newest.position]);
+        positions.extend(senders.map(|it| it.1));
+        positions.extend(named.iter().filter_map(mention));
+        events.sent.push(SentEvent {
+            topic: summary.newest.topic.clone(),
+            positions: positions.into_iter().collect(),
+            names,
+        });
         events.clients += named.len() as u64;
         rest = others;
         if let Some(last) = named
@@ -122,6 +155,39 @@ pub(super) fn compose(
         }
     }
     events
+}
+
+/// The withdrawal for the first of `names`, and how many of them it has.
+pub(super) fn withdrawal(
+    topic: &TopicName,
+    id: MessageId,
+    by_membership: bool,
+    names: &[Name],
+) -> (Bytes, usize) {
+    let mut listed = 0;
+    let fitting = names.iter().take_while(|it| {
+        let fits = listed < CLIENTS_BYTES;
+        listed += json(it).len();
+        fits
+    });
+    let count = fitting.count();
+    let payload = json(&Withdrawal {
+        topic: topic.as_str(),
+        id: id.to_string(),
+        named: Named::new(&names[..count], by_membership),
+    });
+    (payload.into(), count)
+}
+
+impl<'a> Named<'a> {
+    fn new(names: &'a [Name], by_membership: bool) -> Self {
+        let names = names.iter().map(|it| (it.0.as_str(), it.1.as_deref()));
+        if by_membership {
+            Self::Users(names.map(|it| it.0).collect())
+        } else {
+            Self::Clients(names.collect())
+        }
+    }
 }
 
 impl<'a> Preview<'a> {

@@ -15,6 +15,7 @@ use magpie_state::{Basis, ClientId, PartitionId, Position};
 use tonic::Status;
 
 use super::round::Summary;
+use super::sent::Name;
 
 /// The most messages in one query, and the size of their names at which it ends.
 const MESSAGES_MAX: Size<usize> = Size::new(1024, "push step", 1);
@@ -85,6 +86,11 @@ impl Page {
     }
 }
 
+pub(super) fn name_of(recipient: &proto::Recipient) -> Name {
+    let user = recipient.user.as_ref().filter(|_| !recipient.is_member);
+    (recipient.client.clone(), user.cloned())
+}
+
 /// The rules in a client's token are unknown here. They allowed the subscription when it was made, so only the cluster's rules can forbid it.
 fn may_read(policy: &Policy, recipient: &proto::Recipient, now_ms: u64) -> bool {
     let client = if recipient.is_member {
@@ -115,7 +121,7 @@ fn may_read(policy: &Policy, recipient: &proto::Recipient, now_ms: u64) -> bool 
 /// respond, or the caller `may_wait` and a partition expects a progress report.
 pub(super) async fn ask(
     partitions: &Partitions,
-    (partition, group): (PartitionId, &Partition),
+    source: (PartitionId, &Partition),
     summaries: &[Summary],
     after: &str,
     may_wait: bool,
@@ -147,6 +153,35 @@ pub(super) async fn ask(
             break;
         }
     }
+    ask_about(partitions, source, messages, after, may_wait).await
+}
+
+/// As [`ask`], for all members or sessions of a topic, whatever they have read or muted.
+pub(super) async fn ask_all(
+    partitions: &Partitions,
+    source: (PartitionId, &Partition),
+    topic: &TopicName,
+    by_membership: bool,
+    after: &str,
+) -> Option<Page> {
+    // No recipient has read or acknowledged a message at the last position.
+    let message = proto::NewestMessage {
+        topic: topic.as_str().to_owned(),
+        position: u64::MAX,
+        by_membership,
+        wants_markers: true,
+        ..Default::default()
+    };
+    ask_about(partitions, source, vec![message], after, false).await
+}
+
+async fn ask_about(
+    partitions: &Partitions,
+    (partition, group): (PartitionId, &Partition),
+    messages: Vec<proto::NewestMessage>,
+    after: &str,
+    may_wait: bool,
+) -> Option<Page> {
     // The indexes of the messages that each partition is asked about.
     let mut asked = BTreeMap::<PartitionId, Vec<u32>>::new();
     group.with_state(|state| {

@@ -11,7 +11,7 @@ use magpie_failpoint::Size;
 use magpie_partitions::index::PartitionIndex;
 use magpie_partitions::proto::Recipient;
 use magpie_state::partition::{NewestMessage, OpenRound};
-use magpie_state::{ClientId, PartitionId, Position, Publish, UserDigest};
+use magpie_state::{ClientId, Erasures, PartitionId, Position, Publish, UserDigest};
 
 /// The size of one read from the topic index.
 const READ_BYTES: Size<usize> = Size::new(1 << 20, "push step", 300);
@@ -21,8 +21,11 @@ pub(super) const ROUND_BYTES_MAX: usize = 32 << 20;
 /// invented names, which would otherwise fill it and delay other chats. A limit for the whole chat
 /// would let one member suppress the mentions of the others.
 pub(super) const MENTIONED_MAX: usize = 10_000;
-/// The memory of one mentioned user, or of one sender's count.
+/// The memory of one mentioned user, of one sender's count, or of one listed sender.
 const MENTION_BYTES: usize = 64;
+/// The most senders that an event lists, and the most bytes of their names.
+pub(super) const SENDERS_MAX: usize = 32;
+const SENDER_NAMES_BYTES_MAX: usize = 4 << 10;
 
 /// The new messages of one topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,8 +35,10 @@ pub(super) struct Summary {
     pub(super) by_membership: bool,
     /// The number of messages in the round.
     pub(super) count: u64,
+    pub(super) senders: Senders,
     /// The other fields describe the newest message.
     pub(super) published_ms: u64,
+    pub(super) expires_ms: Option<u64>,
     pub(super) sender: Option<Text>,
     pub(super) payload_bytes: usize,
     /// The start of the payload; `None` if previews are off.
@@ -42,6 +47,34 @@ pub(super) struct Summary {
     pub(super) for_sender: Option<Box<Self>>,
     /// In a chat: for each mentioned user, the summary up to the newest mention.
     pub(super) mentions: BTreeMap<UserDigest, Arc<Self>>,
+}
+
+/// The senders of a topic's new messages.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Senders {
+    /// The newest message of each, oldest first.
+    pub(super) newest: Vec<(Text, Position)>,
+    /// A message has no sender, or one beyond the limits.
+    pub(super) has_more: bool,
+}
+
+impl Senders {
+    fn add(&mut self, sender: Option<&Text>, position: Position) {
+        let Some(sender) = sender else {
+            self.has_more = true;
+            return;
+        };
+        self.newest.retain(|it| it.0 != *sender);
+        self.newest.push((sender.clone(), position));
+        while self.newest.len() > SENDERS_MAX || self.name_bytes() > SENDER_NAMES_BYTES_MAX {
+            self.newest.remove(0);
+            self.has_more = true;
+        }
+    }
+
+    fn name_bytes(&self) -> usize {
+        self.newest.iter().map(|it| it.0.len()).sum()
+    }
 }
 
 impl Summary {
@@ -59,7 +92,27 @@ impl Summary {
             + sender
             + preview
             + earlier
+            + self.senders.newest.len() * MENTION_BYTES
+            + self.senders.name_bytes()
             + self.mentions.len() * MENTION_BYTES
+    }
+
+    /// Whether a message of this topic is erased.
+    pub(super) fn is_hidden(
+        &self,
+        erasures: &Erasures,
+        sender: Option<&Text>,
+        at: Position,
+    ) -> bool {
+        let sender = sender.map_or("", Text::as_str);
+        erasures.hides_original(self.newest.topic.as_str().as_bytes(), sender.as_bytes(), at)
+    }
+
+    /// Whether the newest message, or that of a listed sender, is erased.
+    pub(super) fn is_outdated(&self, erasures: &Erasures) -> bool {
+        let mut senders = self.senders.newest.iter();
+        self.is_hidden(erasures, self.sender.as_ref(), self.newest.position)
+            || senders.any(|(sender, at)| self.is_hidden(erasures, Some(sender), *at))
     }
 
     /// The newest message that mentions this member, unless the member has read it.
@@ -126,10 +179,11 @@ impl Round {
     }
 
     /// Adds the messages of the member filters in `(after, upto]`, which the log may no longer have.
+    /// The erasures up to the log index `applied` count.
     pub(super) async fn read_history(
         &mut self,
         history: &History,
-        partition: PartitionId,
+        (partition, applied): (PartitionId, u64),
         after: Position,
         upto: Position,
         now_ms: u64,
@@ -142,11 +196,12 @@ impl Round {
         for (at, filter) in filters.iter().enumerate() {
             let mut selection = HistorySelection {
                 above: after,
+                upto,
                 ..HistorySelection::new(filter.clone(), HISTORY_LIMIT_MAX)
             };
             loop {
                 let pages = history
-                    .read_at(partition, upto.index(), std::slice::from_ref(&selection))
+                    .read_at(partition, applied, std::slice::from_ref(&selection))
                     .await;
                 let page = pages.ok()?.pop()?;
                 for stored in page.messages {
@@ -233,11 +288,13 @@ impl Round {
         }
         let (topic, payload) = (&publish.message.topic, &publish.message.payload);
         let mut mentions = BTreeMap::new();
+        let mut senders = Senders::default();
         let (topic, count, by_others, for_sender) = match self.topics.remove(topic) {
             None => (topic.compact(), 0, Position::START, None),
             Some(mut before) => {
                 self.memory -= before.memory();
                 mentions = std::mem::take(&mut before.mentions);
+                senders = before.senders.clone();
                 let by_others = match before.newest.publisher == publish.client {
                     true => before.newest.by_others,
                     false => before.newest.position,
@@ -256,6 +313,8 @@ impl Round {
             }
         };
         let start = &payload[..payload.len().min(self.preview_bytes)];
+        let sender = publish.message.sender.as_ref().map(Text::compact);
+        senders.add(sender.as_ref(), position);
         let mut summary = Summary {
             newest: NewestMessage {
                 topic: topic.clone(),
@@ -265,8 +324,10 @@ impl Round {
             },
             by_membership: self.member_filters.iter().any(|it| it.matches(&topic)),
             count: count + 1,
+            senders,
             published_ms: publish.published_ms,
-            sender: publish.message.sender.as_ref().map(Text::compact),
+            expires_ms: publish.expires_ms(),
+            sender,
             payload_bytes: payload.len(),
             preview: (self.preview_bytes > 0).then(|| Bytes::copy_from_slice(start)),
             for_sender: None,

@@ -61,9 +61,20 @@ fn reply(recipients: &[(u32, &str)], is_truncated: bool) -> proto::RecipientsRep
     }
 }
 
+fn compose(summaries: &[Summary], page: Page, bytes_max: usize) -> event::Events {
+    event::compose(
+        HERE,
+        MARK,
+        summaries,
+        page,
+        &preview::Previews::default(),
+        bytes_max,
+    )
+}
+
 fn event_of(round: Round) -> Value {
     let page = Page::merge(vec![reply(&[(0, "a\"b")], false)], 1).expect("complete");
-    let events = event::compose(HERE, MARK, &round.remaining(None).0, page, usize::MAX);
+    let events = compose(&round.remaining(None).0, page, usize::MAX);
     serde_json::from_slice(&events.payloads[0]).expect("JSON")
 }
 
@@ -77,11 +88,54 @@ fn an_event_describes_the_newest_message_that_has_not_expired() {
     ];
     let expected = json!({
         "topic": "chat/1", "id": MessageId::new(3, 3, MARK).to_string(), "time_ms": 1000, "sender": "ann", "count": 3,
+        "senders": {"ann": MessageId::new(3, 3, MARK).to_string()},
         "payload_bytes": 5, "clients": {"a\"b": null},
     });
     assert_eq!(event_of(round_of(0, &messages)), expected);
     let (summaries, _) = round_of(0, &messages).remaining(None);
     assert_eq!(summaries[0].newest.by_others, Position(1));
+}
+
+/// The event of one message by each of these senders.
+fn event_by(senders: impl IntoIterator<Item = Option<String>>) -> Value {
+    let messages = senders.into_iter().map(|sender| {
+        let mut publish = publish("chat/1", "", b"", None);
+        let sender = sender.map(|it| Text::try_from(it).expect("a name"));
+        Arc::make_mut(&mut publish.message).sender = sender;
+        publish
+    });
+    event_of(round_of(0, &Vec::from_iter(messages)))
+}
+
+#[test]
+fn an_event_lists_the_newest_senders_and_says_if_there_are_more() {
+    let id = |position| MessageId::new(HERE.0, position, MARK).to_string();
+    let event = event_by(["ann", "ben", "ann"].map(|it| Some(it.to_owned())));
+    assert_eq!(event["senders"], json!({"ann": id(3), "ben": id(2)}));
+    assert_eq!(event.get("more_senders"), None);
+    let event = event_by([None, Some("ann".to_owned())]);
+    assert_eq!(event["senders"], json!({"ann": id(2)}));
+    assert_eq!(event["more_senders"], true);
+    for (width, listed) in [(2, round::SENDERS_MAX), (1000, 4)] {
+        let event = event_by((1..=40).map(|it| Some(format!("{it:0width$}"))));
+        assert_eq!(event["senders"].as_object().expect("a map").len(), listed);
+        assert_eq!(event["senders"][format!("{:0width$}", 40)], id(40));
+        assert_eq!(event["more_senders"], true);
+    }
+}
+
+#[test]
+fn a_withdrawal_to_a_large_group_is_split_into_bounded_events() {
+    let names = Vec::from_iter((0..10_000).map(|it| (format!("user-{it:05}"), None)));
+    let (topic, id) = (TopicName::from_static("a"), MessageId::new(3, 3, MARK));
+    let (payload, count) = event::withdrawal(&topic, id, true, &names);
+    assert!((16 << 10..33 << 10).contains(&payload.len()));
+    let users = Vec::from_iter(names[..count].iter().map(|it| &it.0));
+    let event: Value = serde_json::from_slice(&payload).expect("JSON");
+    assert_eq!(
+        event,
+        json!({"topic": "a", "id": id.to_string(), "users": users})
+    );
 }
 
 #[test]
@@ -125,7 +179,7 @@ fn a_large_group_is_split_into_bounded_events_and_commands() {
         let rest = clients.iter().filter(|it| **it > after);
         let rest: Vec<_> = rest.map(|it| (0, it.as_str())).collect();
         let page = Page::merge(vec![reply(&rest, false)], 1).expect("complete");
-        let events = event::compose(HERE, MARK, &summaries, page, 100_000);
+        let events = compose(&summaries, page, 100_000);
         for payload in &events.payloads {
             assert!(payload.len() < 33 << 10, "{}", payload.len());
             let event: Value = serde_json::from_slice(payload).expect("JSON");
@@ -210,7 +264,7 @@ fn the_sender_of_the_newest_message_is_told_of_the_one_before() {
         round.add(Position(position), &message, 3000);
     }
     let page = Page::merge(vec![reply(&[(0, "ann"), (0, "ben")], false)], 1).expect("complete");
-    let events = event::compose(HERE, MARK, &round.remaining(None).0, page, usize::MAX);
+    let events = compose(&round.remaining(None).0, page, usize::MAX);
     let events = events.payloads.iter().map(|it| {
         let event: Value = serde_json::from_slice(it).expect("JSON");
         json!([event["users"], event["sender"], event["count"]])
@@ -261,7 +315,7 @@ fn only_an_unread_mention_by_another_user_pushes_through_a_mute() {
     }
     let mut page = Page::merge(vec![members], 1).expect("complete");
     page.retain_notified(&summaries);
-    let events = event::compose(HERE, MARK, &summaries, page, usize::MAX);
+    let events = compose(&summaries, page, usize::MAX);
     let events = events.payloads.iter().map(|it| {
         let event: Value = serde_json::from_slice(it).expect("JSON");
         json!([event["users"], event["id"], event["mentions"]])

@@ -150,6 +150,10 @@ impl Eraser {
         if upto <= progress.forgotten && cleared <= progress.cleared {
             return None;
         }
+        if group.with_state(|it| it.awaits_withdrawal(upto)) {
+            magpie_failpoint::case!("an erasure waits for its withdrawal");
+            return None;
+        }
         let now_ms = self.partitions.clock.later_ms();
         let command = match self.control.allows(Version::ERASURE_RECORD) {
             true if cleared < upto => PartitionCommand::DeferErasures {

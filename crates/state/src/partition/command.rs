@@ -164,6 +164,9 @@ pub enum PartitionCommand {
     Sinks(Box<super::SinkCommand>),
     /// Publishes push events, and moves their [cursor](super::PartitionState::push_cursor).
     Push(Box<PushStep>),
+    /// Publishes withdrawals of push events, and moves their
+    /// [cursor](super::PartitionState::withdrawal_cursor). Since data format 8.
+    Withdraw(Box<PushStep>),
     /// Makes each replica compute a [digest](super::PartitionState::digest) of one part of its rows, so that the replicas can be compared.
     ComputeDigest {
         /// The part, counted from 0.
@@ -270,6 +273,7 @@ layout! {
         34 => DeferErasures { upto, cleared, now_ms },
         35 => EmitConnectionEvents { now_ms, is_on },
         40 => Push(step),
+        41 => Withdraw(step),
         60 => History(command),
         61 => ReleaseErasures { upto },
         62 => ForgetErasures { upto },

@@ -156,7 +156,7 @@ impl PartitionState {
             keys: _,
             history_quota: _,
             topic_memberships: _,
-            push_cursor: _,
+            push_cursors: _,
             events: _,
             skipped: _,
             retained: _,

@@ -27,7 +27,7 @@ impl PartitionState {
             .chain(self.received.keys())
             .chain(self.keys.row_keys())
             .chain(self.events.keys())
-            .chain(self.push_cursor().map(|_| vec![table::PUSH_CURSOR]))
+            .chain(self.push_cursors.keys())
             .chain(self.configured().map(|_| vec![table::CONFIGURED]))
             .chain(self.limits_value().map(|_| vec![table::LIMITS]))
             .chain(self.version_value().map(|_| vec![table::VERSION]))
@@ -67,7 +67,7 @@ impl PartitionState {
             table::EVENTS => self.events.value(key),
             table::WAITING => self.events.waiting_value(key),
             table::COOLDOWN => self.sessions.cooldowns.value(key),
-            table::PUSH_CURSOR => self.push_cursor_value(),
+            table::PUSH_CURSOR => self.push_cursors.value(key),
             table::KEY => self.keys.value(key),
             table::KEY_CLOCK => self.keys.clock_value(),
             table::FENCE => self.fences.value(key),
@@ -127,7 +127,7 @@ impl PartitionState {
             table::EVENTS => self.events.load(key, value),
             table::WAITING => self.events.load_waiting(key, value),
             table::COOLDOWN => self.sessions.cooldowns.load(&key, value),
-            table::PUSH_CURSOR => self.load_push_cursor(value),
+            table::PUSH_CURSOR => self.push_cursors.load(&key, value),
             table::KEY => self.keys.load(key, value),
             table::KEY_CLOCK => self.keys.load_clock(value),
             table::FENCE => self.fences.load(key, value),

@@ -201,7 +201,7 @@ impl Children<'_> {
             share_groups,
             topic_memberships,
             outbox,
-            push_cursor,
+            push_cursors,
             history,
             sinks,
             erasures,
@@ -251,7 +251,7 @@ impl Children<'_> {
             child.erasures.clone_from(erasures);
             child.erasure_record.clone_from(erasure_record);
             child.expiries.clone_from(expiries);
-            child.push_cursor.clone_from(push_cursor);
+            child.push_cursors.clone_from(push_cursors);
             (child.limits, child.version) = (*limits, *version);
         }
         connections.split(self);

@@ -248,4 +248,6 @@ impl Version {
     pub const QUEUE_GROUPS: Self = Self(8);
     /// History rules and sinks can store QoS 0 messages.
     pub const STORED_QOS0: Self = Self(8);
+    /// Partitions withdraw the push events of deleted messages.
+    pub const WITHDRAWALS: Self = Self(8);
 }

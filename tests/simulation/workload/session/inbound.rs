@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{ClientSession, Request};
 use crate::plan::{Action, CANARIES, Right};
 use crate::record::{
-    Amended, At, Delivery, MessageId, Notice, Push, Refusal, ReplayEnd, Source, Span,
+    Amended, At, Delivery, MessageId, Notice, Push, PushEvent, Refusal, ReplayEnd, Source, Span,
 };
 use crate::story::{count, tell};
 use crate::workload::backend::{add_page, begin_read};
@@ -97,6 +97,12 @@ impl ClientSession {
             ["$chats", ..] => self.chat(&json())?,
             ["$history", ..] => self.page(&json())?,
             ["$events", "push", _] => self.push(&json(), &id.unwrap_or_default()),
+            ["$events", "withdrawn", _] => {
+                count("push: a withdrawal");
+                let mut record = self.record();
+                let event = PushEvent::new(&record, &json());
+                record.withdrawals.push(event);
+            }
             ["$events", "dead-letters", _] => {
                 count("sink: a dead letter");
                 let mut record = self.record();
@@ -183,8 +189,12 @@ impl ClientSession {
     }
 
     fn push(&self, event: &Value, id: &str) {
-        let preview = event["payload"].as_str().unwrap_or_default();
-        let newest = MessageId::of_preview(preview.as_bytes()).expect("a preview");
+        let parsed = PushEvent::new(&self.record(), event);
+        let newest = parsed.message;
+        self.record().push_events.push(parsed);
+        let Some(newest) = newest else {
+            return count("push: an event about an unknown message");
+        };
         if event["users"].is_array() {
             return self.member_push(event, newest);
         }

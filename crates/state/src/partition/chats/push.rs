@@ -1,4 +1,5 @@
-//! The cursor up to which a partition has published the push events for its topics.
+//! The cursors up to which a partition has published the push events for its topics, and their
+//! withdrawals.
 //!
 //! The leader composes the events, because they depend on other partitions' sessions and on the ACL. One command moves the cursor and puts
 //! the events into the outbox, so each event is published exactly once, whichever leader continues.
@@ -37,36 +38,107 @@ pub struct PushStep {
     pub from: Option<PushCursor>,
     /// The new cursor; `None` switches push events off.
     pub to: Option<PushCursor>,
-    /// The payloads for `$events/push/N`.
+    /// The payloads for `$events/push/N`, or for `$events/withdrawn/N`.
     pub events: Vec<Bytes>,
 }
+
+/// Both cursors of a partition.
+#[derive(Debug, Clone, Default)]
+pub(in crate::partition) struct PushCursors {
+    events: Option<PushCursor>,
+    /// It exists only together with the other one. Since data format 8.
+    withdrawals: Option<PushCursor>,
+}
+
+const EVENTS_KEY: &[u8] = &[table::PUSH_CURSOR];
+const WITHDRAWALS_KEY: &[u8] = &[table::PUSH_CURSOR, 1];
 
 impl PartitionState {
     /// The progress of this partition's push events; `None` while they are off.
     #[must_use]
     pub const fn push_cursor(&self) -> Option<&PushCursor> {
-        self.push_cursor.as_ref()
+        self.push_cursors.events.as_ref()
     }
 
-    pub(in crate::partition) fn push_cursor_value(&self) -> Option<Vec<u8>> {
-        self.push_cursor
-            .is_some()
-            .then(|| self.push_cursor.to_row())
+    /// The progress of the withdrawals. Its positions are those of pending erasures, and its round
+    /// is one erasure whose events take several commands.
+    #[must_use]
+    pub const fn withdrawal_cursor(&self) -> Option<&PushCursor> {
+        self.push_cursors.withdrawals.as_ref()
     }
 
-    pub(in crate::partition) fn load_push_cursor(
+    /// Whether an erasure up to this position must stay pending, because it may need a withdrawal.
+    #[must_use]
+    pub fn awaits_withdrawal(&self, upto: Position) -> bool {
+        let next = |cursor: &PushCursor| self.pending_erasures().above(cursor.after).next();
+        let next = self.withdrawal_cursor().and_then(next);
+        next.is_some_and(|(at, _)| at <= upto)
+    }
+}
+
+impl PushCursors {
+    /// Applies [`Push`](crate::partition::PartitionCommand::Push).
+    pub(in crate::partition) fn push(
         &mut self,
+        step: PushStep,
+        outbox: &mut Outbox,
+        changed: &mut Changed,
+    ) {
+        step.apply(&mut self.events, (EVENTS_KEY, "push"), outbox, changed);
+        if self.events.is_none() && self.withdrawals.take().is_some() {
+            changed.insert(WITHDRAWALS_KEY.to_vec());
+        }
+    }
+
+    /// Applies [`Withdraw`](crate::partition::PartitionCommand::Withdraw).
+    pub(in crate::partition) fn withdraw(
+        &mut self,
+        step: PushStep,
+        outbox: &mut Outbox,
+        changed: &mut Changed,
+    ) {
+        if self.events.is_some() {
+            let names = (WITHDRAWALS_KEY, "withdrawn");
+            step.apply(&mut self.withdrawals, names, outbox, changed);
+        }
+    }
+
+    pub(in crate::partition) fn keys(&self) -> impl Iterator<Item = Vec<u8>> {
+        let events = self.events.as_ref().map(|_| EVENTS_KEY.to_vec());
+        let withdrawals = self.withdrawals.as_ref().map(|_| WITHDRAWALS_KEY.to_vec());
+        events.into_iter().chain(withdrawals)
+    }
+
+    pub(in crate::partition) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
+        let cursor = if key.is_empty() {
+            &self.events
+        } else {
+            &self.withdrawals
+        };
+        cursor.is_some().then(|| cursor.to_row())
+    }
+
+    pub(in crate::partition) fn load(
+        &mut self,
+        key: &[u8],
         mut value: Bytes,
     ) -> Result<(), DecodeError> {
-        self.push_cursor = read(&mut value, "push cursor")?;
+        let cursor = match key {
+            [] => &mut self.events,
+            [1] => &mut self.withdrawals,
+            _ => return Err(DecodeError::new("push cursor", "unknown")),
+        };
+        *cursor = read(&mut value, "push cursor")?;
         finish(&value, "push cursor")
     }
 }
 
 impl PushStep {
-    pub(in crate::partition) fn apply(
+    /// `key` is that of the cursor's row, and `kind` the level of the events' topic.
+    fn apply(
         self,
         cursor: &mut Option<PushCursor>,
+        (key, kind): (&[u8], &str),
         outbox: &mut Outbox,
         changed: &mut Changed,
     ) {
@@ -74,9 +146,9 @@ impl PushStep {
             return;
         };
         *cursor = self.to;
-        changed.insert(vec![table::PUSH_CURSOR]);
+        changed.insert(key.to_vec());
         for payload in self.events {
-            outbox.send_event("push", partition, payload, changed);
+            outbox.send_event(kind, partition, payload, changed);
         }
     }
 }

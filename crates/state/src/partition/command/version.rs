@@ -39,6 +39,7 @@ impl PartitionCommand {
             | Self::ForgetErasures { upto: _ } => Version::ERASURE,
             Self::AnnounceErasures { upto: _ } => Version::FORMER_CHAT_NOTICES,
             Self::Push(_) => Version::PUSH_EVENTS,
+            Self::Withdraw(_) => Version::WITHDRAWALS,
             Self::ExpireRetained { now_ms: _ } => Version::RETAINED_EXPIRY,
             Self::ConfirmMemberships { upto: _ } => Version::MEMBERSHIPS,
             Self::CompleteErasures { upto: _, now_ms: _ } | Self::TrimErasureRecord(RecordLimits { from_ms: _, bytes_max: _ }) => Version::ERASURE_RECORD,

@@ -69,6 +69,41 @@ fn a_step_takes_effect_once() {
 }
 
 #[test]
+fn an_erasure_awaits_its_withdrawal_only_while_push_events_are_on() {
+    let mut replica = Replica::of_version(Version::WITHDRAWALS);
+    let cursor = |after| Some(PushCursor { after, round: None });
+    let step = |from, to, events: &[&'static str]| {
+        let events = events.iter().map(|it| Bytes::from_static(it.as_bytes()));
+        let events = events.collect();
+        Box::new(PushStep { from, to, events })
+    };
+    let start = || cursor(Position::START);
+    replica.apply(&PartitionCommand::Withdraw(step(None, start(), &["off"])));
+    assert_eq!(replica.state.withdrawal_cursor(), None);
+    replica.apply(&PartitionCommand::Push(step(None, start(), &[])));
+    replica.apply(&PartitionCommand::Withdraw(step(None, start(), &[])));
+    let erase = |replica: &mut Replica| {
+        let erasure = crate::Erasure::Message(topic("chat/42"), Position(1));
+        replica.send(A1, &[Record::Erase { erasure, at_ms: 0 }]);
+        replica.state.pending_erasures().newest()
+    };
+    let (first, second) = (erase(&mut replica), erase(&mut replica));
+    assert!(replica.state.awaits_withdrawal(first));
+    for event in ["first", "duplicate"] {
+        let step = step(start(), cursor(first), &[event]);
+        replica.apply(&PartitionCommand::Withdraw(step));
+    }
+    assert!(!replica.state.awaits_withdrawal(first) && replica.state.awaits_withdrawal(second));
+    assert_eq!(replica.wills(), ["first"]);
+    let (_, Record::Publish(event)) = &replica.sent_out()[0] else {
+        panic!("not a message");
+    };
+    assert_eq!(event.message.topic.as_str(), "$events/withdrawn/0");
+    replica.apply(&PartitionCommand::Push(step(start(), None, &[])));
+    assert!(!replica.state.awaits_withdrawal(second));
+}
+
+#[test]
 fn only_sessions_that_lack_the_message_are_named() {
     let mut replica = Replica::of_version(Version(4));
     let epoch = subscribed(&mut replica, "offline", chat());
