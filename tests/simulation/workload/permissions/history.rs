@@ -125,7 +125,7 @@ pub(super) async fn change_older_messages(world: &World, chat: &str) -> anyhow::
     for history in ["none", "joined", "all"] {
         leave(USER, chat).insist(world).await;
         join(USER, chat)
-            .with(json!({"history": history}))
+            .with(json!({"publish": true, "history": history}))
             .insist(world)
             .await;
         let mut member = connect(world.any_node()).await?;
