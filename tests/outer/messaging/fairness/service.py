@@ -33,7 +33,8 @@ SCALED_DOWN = {
     "cluster.sessions_max": SESSIONS * PARTITIONS,
 }
 PERSISTENT_S = 3600
-EXPIRY_S = 3600
+# The example allows this Message Expiry Interval.
+EXPIRY_S = 86_400
 
 
 @dataclass(frozen=True)
@@ -83,8 +84,7 @@ class SmallService(Service):
     def configure(self) -> None:
         programs.run(["./generate-keys"], 30, cwd=self.home)
         self.ctl("apply", "cluster.toml", variables={"PUSH_SINK_URL": f"http://127.0.0.1:{self.push_port}/"})
-        restrictions = ("--only-stored", "--expiry-intervals", f"{EXPIRY_S}s")
-        self.ctl("history", "set", "chat/+", "--for", "1d", "--bytes", f"{HISTORY_BYTES * PARTITIONS}B", *restrictions, "--yes")
+        self.ctl("history", "set", "chat/+", "--for", "1d", "--bytes", f"{HISTORY_BYTES * PARTITIONS}B", "--yes")
         # The example permits no retained messages, and has no receiver that rejects a user's text.
         self.ctl("acl", "add", "allow", "publish", "status/%u/+")
         like_push = ("--pause-senders", str(self.sink("push")["pause_senders"]))
