@@ -180,10 +180,8 @@ impl Roster {
             self.end_watches();
         }
         memberships.truncate(MEMBERS_MAX as usize);
-        self.last = memberships
-            .last()
-            .filter(|_| has_more)
-            .map(|it| it.user.compact());
+        let last = memberships.last().filter(|_| has_more);
+        let last_before = std::mem::replace(&mut self.last, last.map(|it| it.user.compact()));
         let (mut before, mut changes) = (std::mem::take(&mut self.members), Vec::new());
         for membership in memberships.iter().filter(|it| it.options.receipts) {
             let (user, known) = (membership.user.compact(), before.remove(&membership.user));
@@ -197,6 +195,8 @@ impl Roster {
                 known.is_some_and(|it| it.read < member.read)
             );
             match known.filter(|it| it.joined == member.joined) {
+                // A leave has moved the last name beyond this member, which may have joined long ago.
+                None if last_before.as_ref().is_some_and(|last| user > *last) => {}
                 None => changes.push(("member_joined", user.clone(), self.describe(&member))),
                 Some(known) if known.read >= member.read => member.read = known.read,
                 Some(_) => changes.push((
@@ -228,10 +228,11 @@ impl Roster {
 
     fn describe(&self, member: &Member) -> Value {
         let read = (member.read > Position::START).then(|| self.id(member.read));
-        match self.shows_presence {
-            true => json!({"read": read, "online": member.online}),
-            false => json!({"read": read}),
+        let mut row = json!({"joined": self.id(member.joined), "read": read});
+        if self.shows_presence {
+            row["online"] = json!(member.online);
         }
+        row
     }
 
     fn id(&self, position: Position) -> String {
