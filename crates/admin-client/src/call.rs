@@ -238,11 +238,12 @@ impl<T> fmt::Display for Answer<T> {
 }
 
 /// Omits the fields of a request that are `None`, because an older node refuses a field that it
-/// does not know, whatever its value. A `null` inside of a field's value stays.
+/// does not know, whatever its value. A `null` inside of a field's value stays, and so does one
+/// that clears a text of a membership.
 fn without_unset(request: &(impl Serialize + ?Sized)) -> Value {
     let mut request = serde_json::json!(request);
     if let Some(fields) = request.as_object_mut() {
-        fields.retain(|_, value| !value.is_null());
+        fields.retain(|name, value| !value.is_null() || matches!(&**name, "data" | "private"));
     }
     request
 }

@@ -119,6 +119,8 @@ routes! {
     fn memberships(name) = GET "/users/{name}/memberships", query: Page<MEMBERSHIPS_MAX> => Value;
     fn members() = GET "/memberships", query: memberships::MembersParams => Value;
     fn chats(name) = GET "/users/{name}/chats", query: chats::Params => Value;
+    fn mark_chat(name, topic) = PUT "/users/{name}/chats/{topic}",
+        body: chats::MarkerChange => Value;
     fn subscribe_user(name, filter) = PUT "/users/{name}/subscriptions/{filter}",
         body: user_subscriptions::SubscriptionOptions => user_subscriptions::ChangeReport;
     fn unsubscribe_user(name, filter) = DELETE "/users/{name}/subscriptions/{filter}"

@@ -10,8 +10,8 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer};
 
 use crate::access::Credential;
 use crate::error::ApiError;
@@ -152,6 +152,13 @@ impl RawBody {
         json.end().map_err(|_| not_json())?;
         Ok(value)
     }
+}
+
+/// Deserializes a field in which `null` differs from its absence. The field needs `default`.
+pub(crate) fn nullable<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Option<T>>, D::Error> {
+    Option::deserialize(deserializer).map(Some)
 }
 
 fn is_json(content_type: &str) -> bool {

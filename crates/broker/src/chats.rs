@@ -2,7 +2,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `list` | lists a user's chats, with their newest messages and unread counts |
+//! | `list` | lists a user's chats with their newest messages, and counts unread messages |
 //! | `markers` | sets and reads markers, and clears chats |
 //! | `watches` | follows the members of open chats |
 //! | `request` | parses a request to `$chats/`, and encodes its answer and the notices |
@@ -29,11 +29,12 @@ use std::sync::Arc;
 use magpie_cluster::Cluster;
 use magpie_state::control::Requirement;
 
+use self::list::Orders;
 use self::watches::Watches;
 use crate::delivery::history::{Code, Failure, Reader};
 use crate::limits::startups::Startups;
 
-pub use list::{Chat, ChatList, ChatQuery};
+pub use list::{Chat, ChatList, ChatQuery, Unread};
 pub use markers::{MarkRequest, Marked};
 
 /// The chats of all users, as one node serves them.
@@ -42,6 +43,7 @@ pub struct Chats {
     history: Arc<Reader>,
     /// Chat lists count as the work of new connections.
     startups: Arc<Startups>,
+    orders: Arc<Orders>,
     pub(crate) watches: Arc<Watches>,
 }
 
@@ -52,6 +54,7 @@ impl Chats {
             cluster,
             history,
             startups,
+            orders: Arc::default(),
         }
     }
 

@@ -452,6 +452,10 @@ fn describe() {
         "Notices of erasures that this node has published."
     );
     describe_counter!(
+        "magpie_chat_rows_read_total",
+        "Chats that this node has read for chat lists and for POST /unread, including those that got no row."
+    );
+    describe_counter!(
         "magpie_chat_searches_stopped_total",
         "Rows of chat lists that were incomplete, because too many quiet messages follow the newest one."
     );

@@ -304,7 +304,8 @@ impl Traces {
             ..TraceEvent::default()
         };
         let about = About::Topic(&message.topic);
-        self.record(handle, from, event, &about, Some(&message.payload));
+        let payload = (!has_membership_texts(message)).then_some(&message.payload[..]);
+        self.record(handle, from, event, &about, payload);
     }
 
     /// Records a refusal and its reason.
@@ -501,6 +502,16 @@ const fn evicted(eviction: Eviction) -> &'static str {
         Eviction::CertificateRevoked => "the client certificate is revoked",
         Eviction::TokenRevoked => "the token is revoked",
     }
+}
+
+/// Whether a request to `$chats/`, or its answer, has the field `data` or `private`.
+fn has_membership_texts(message: &Message) -> bool {
+    let has = |field: &str| {
+        let mut windows = message.payload.windows(field.len());
+        windows.any(|it| it == field.as_bytes())
+    };
+    magpie_session::chat_topic(message.topic.as_str()).is_some()
+        && (has("\"data\"") || has("\"private\""))
 }
 
 #[cfg(test)]

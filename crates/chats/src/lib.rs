@@ -11,4 +11,4 @@ pub mod memberships;
 pub mod notices;
 pub mod push;
 
-pub use memberships::{Hurry, MembershipOutcome, TopicMemberships};
+pub use memberships::{Hurry, MembershipOutcome, TopicMemberships, WantedTexts};

@@ -15,6 +15,7 @@ mod confirm;
 mod erased_chats;
 mod marker_rounds;
 mod markers;
+mod reads;
 mod serve;
 
 use std::collections::BTreeMap;
@@ -23,31 +24,28 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, try_join, try_join_all};
-use magpie_codec::{Text, TopicFilter};
+use magpie_codec::Text;
 use magpie_control::{ControlGroup, ControlPlane, Health};
 use magpie_delivery::sessions::Sessions;
 use magpie_delivery::sessions::outbox::OutboxProgress;
-use magpie_partitions::query::here_or_leader;
 use magpie_partitions::stream::Done;
 use magpie_partitions::{Error, Event, Exception, Partitions, proto};
 use magpie_rpc::Purpose;
 use magpie_state::control::{ControlCommand, Requirement};
 use magpie_state::{
-    ClientId, DirectoryRecord, Epoch, FilterHash, MembershipChange, MembershipStart, PartitionId,
-    Position, Record, TopicMembership, TopicMembershipRecord, UserDigest, Version, partition_of,
-    partitions_of,
+    ClientId, DirectoryRecord, Epoch, FilterHash, MembershipChange, MembershipRequest,
+    MembershipStart, PartitionId, Position, Record, TopicMembership, TopicMembershipRecord,
+    UserDigest, Version, partition_of, partitions_of,
 };
 use magpie_task::Backoff;
 use tokio::sync::{mpsc, watch};
 
 use crate::notices::ChatNotices;
 use marker_rounds::MarkerRounds;
-use serve::serve;
 
 pub use markers::{Hurry, MarkedMembership};
+pub use reads::WantedTexts;
 
-/// How long the local replica gets to catch up before the leader is asked.
-const LOCAL_WITHIN: Duration = Duration::from_millis(200);
 /// The timeout of one read from another node.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
@@ -56,7 +54,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 pub enum MembershipOutcome {
     /// The membership was added, changed or removed.
     Changed,
-    /// The membership was already as requested.
+    /// The membership was already as requested, or the condition has failed.
     Unchanged,
     /// Refused by `user_memberships_max`.
     UserLimit,
@@ -121,11 +119,11 @@ impl TopicMemberships {
     /// connections of every node that is not down. The outcomes are in the order of the changes.
     ///
     /// # Errors
-    /// [`Error::TooNew`] below data format 4. After any other error, including the timeout `within`, some changes may still take effect;
-    /// retrying is safe.
+    /// [`Error::TooNew`] below data format 4, or below 8 with a condition or data. After any other
+    /// error, including the timeout `within`, some changes may still take effect; retrying is safe.
     pub fn change<'a>(
         &'a self,
-        changes: &'a [MembershipChange],
+        changes: &'a [MembershipRequest],
         within: Duration,
     ) -> BoxFuture<'a, Result<Vec<MembershipOutcome>, Error>> {
         Box::pin(async move {
@@ -134,9 +132,15 @@ impl TopicMemberships {
             }
             let has_receipts = changes
                 .iter()
-                .any(|it| it.options.is_some_and(|it| it.receipts));
+                .any(|it| it.change.options.is_some_and(|it| it.receipts));
             if has_receipts {
                 self.require_chats()?;
+            }
+            let needed = Requirement::MEMBERSHIP_TEXTS;
+            if changes.iter().any(MembershipRequest::is_extended)
+                && !self.control.allows(needed.version)
+            {
+                return Err(Error::TooNew(needed));
             }
             let changing = self.commit_changes(changes);
             let too_late = Error::Unknown("a node or a partition has not confirmed the change yet");
@@ -249,12 +253,12 @@ impl TopicMemberships {
     /// Commits the changes, and returns their outcomes in the same order once they are in effect everywhere. There is no timeout.
     async fn commit_changes(
         &self,
-        changes: &[MembershipChange],
+        changes: &[MembershipRequest],
     ) -> Result<Vec<MembershipOutcome>, Error> {
         self.enable().await?;
         let mut by_partition: BTreeMap<PartitionId, Vec<usize>> = BTreeMap::new();
-        for (at, change) in changes.iter().enumerate() {
-            let partition = partition_of(&change.user, self.partitions.count());
+        for (at, request) in changes.iter().enumerate() {
+            let partition = partition_of(&request.change.user, self.partitions.count());
             by_partition.entry(partition).or_default().push(at);
         }
         let registers = self.control.allows(Version::MEMBERSHIP_DIRECTORY);
@@ -323,13 +327,12 @@ impl TopicMemberships {
     /// their filters, and these commits are the ends.
     async fn start_positions(
         &self,
-        changes: &[MembershipChange],
+        changes: &[MembershipRequest],
         registers: bool,
     ) -> Result<BTreeMap<PartitionId, Position>, Error> {
         let (count, mut matched) = (self.partitions.count(), BTreeMap::<_, Vec<_>>::new());
-        for MembershipChange { user, filter, .. } in
-            changes.iter().filter(|it| it.options.is_some())
-        {
+        let changes = changes.iter().map(|it| &it.change);
+        for MembershipChange { user, filter, .. } in changes.filter(|it| it.options.is_some()) {
             let entry =
                 registers.then(|| (FilterHash::of(filter.as_str()), partition_of(user, count)));
             partitions_of(filter, count)
@@ -374,7 +377,7 @@ impl TopicMemberships {
     async fn change_in(
         &self,
         partition: PartitionId,
-        changes: &[MembershipChange],
+        changes: &[MembershipRequest],
         mut open: Vec<usize>,
         since: &BTreeMap<PartitionId, Position>,
         (mut based_on, registered): (u64, Option<u64>),
@@ -406,13 +409,13 @@ impl TopicMemberships {
                     }
                 };
                 if registered.is_some() {
-                    self.tell_watchers(&changes[at]);
+                    self.tell_watchers(&changes[at].change);
                 }
                 outcomes.push((at, outcome));
             }
             if open.is_empty() {
                 let index = self.index_of(partition, committed.first).await?;
-                let changes = Vec::from_iter(outcomes.iter().map(|(at, _)| &changes[*at]));
+                let changes = Vec::from_iter(outcomes.iter().map(|(at, _)| &changes[*at].change));
                 self.confirmed(partition, index, &changes).await;
                 return Ok(outcomes);
             }
@@ -435,195 +438,37 @@ impl TopicMemberships {
 
     fn record(
         &self,
-        change: &MembershipChange,
+        request: &MembershipRequest,
         since: &BTreeMap<PartitionId, Position>,
         based_on: u64,
         registered: Option<u64>,
     ) -> Record {
+        let change = &request.change;
         let matched = partitions_of(&change.filter, self.partitions.count());
         let start = change.options.map(|_| MembershipStart {
             at_ms: self.partitions.clock.later_ms(),
             since: matched.map(|it| (it, since[&it])).collect(),
         });
-        Record::TopicMembership(Box::new(TopicMembershipRecord::Change {
-            change: change.clone(),
-            start: start.unwrap_or_default(),
-            based_on,
-            registered,
-            limits: self
-                .partitions
-                .config
-                .membership_limits(self.partitions.count()),
-        }))
-    }
-
-    /// Lists up to `limit` memberships of a user, ordered by filter, after the filter `after`. The list includes every change that was
-    /// committed before the call. Also returns its revision: of two lists of one user, the one with the higher revision is the newer.
-    ///
-    /// # Errors
-    /// [`Error::NotProposed`] if the user's partition does not answer; [`Error::Stopping`].
-    pub fn of_user<'a>(
-        &'a self,
-        user: &'a Text,
-        after: &'a str,
-        limit: u32,
-    ) -> BoxFuture<'a, Result<(Position, Vec<TopicMembership>), Error>> {
-        self.of_user_at(user, after, limit, None)
-    }
-
-    /// As [`of_user`](Self::of_user). With an index of the user's partition, it takes no read
-    /// index, and the list includes the changes up to that one.
-    ///
-    /// # Errors
-    /// As [`of_user`](Self::of_user).
-    pub fn of_user_at<'a>(
-        &'a self,
-        user: &'a Text,
-        after: &'a str,
-        limit: u32,
-        index: Option<u64>,
-    ) -> BoxFuture<'a, Result<(Position, Vec<TopicMembership>), Error>> {
-        Box::pin(async move {
-            if !self.control.allows(Version::MEMBERSHIPS) {
-                return Ok(Default::default());
+        let start = start.unwrap_or_default();
+        let config = &self.partitions.config;
+        let limits = config.membership_limits(self.partitions.count());
+        let record = if request.is_extended() {
+            TopicMembershipRecord::Request {
+                request: request.clone(),
+                start,
+                based_on,
+                limits,
+                registered,
             }
-            let request = proto::TopicMembershipsRequest {
-                user: Some(user.to_string()),
-                at_least: index.unwrap_or(0),
-                after: after.to_owned(),
-                limit,
-                ..Default::default()
-            };
-            self.read(partition_of(user, self.partitions.count()), request)
-                .await
-        })
-    }
-
-    /// Lists all memberships of a user linearizably. Also returns a log index of the user's partition: each change that the list lacks will
-    /// [record](magpie_state::Marker::changed_at) a higher one. It is 0 while the partition records none.
-    ///
-    /// # Errors
-    /// As [`of_user`](Self::of_user).
-    pub fn with_changes<'a>(
-        &'a self,
-        user: &'a Text,
-    ) -> BoxFuture<'a, Result<(u64, Vec<TopicMembership>), Error>> {
-        Box::pin(async move {
-            let request = proto::TopicMembershipsRequest {
-                user: Some(user.to_string()),
-                limit: u32::MAX,
-                ..Default::default()
-            };
-            let reply = self
-                .ask(partition_of(user, self.partitions.count()), request)
-                .await?;
-            Ok((reply.changes_upto, decode(reply)?.1))
-        })
-    }
-
-    /// Lists up to `limit` memberships of exactly this filter, ordered by user, after the user `after`.
-    ///
-    /// # Errors
-    /// [`Error::NotProposed`] if a partition does not answer; [`Error::Stopping`].
-    pub fn of_filter<'a>(
-        &'a self,
-        filter: &'a TopicFilter,
-        after: &'a str,
-        limit: u32,
-    ) -> BoxFuture<'a, Result<Vec<TopicMembership>, Error>> {
-        Box::pin(async move {
-            if !self.control.allows(Version::MEMBERSHIPS) {
-                return Ok(Vec::new());
+        } else {
+            TopicMembershipRecord::Change {
+                change: change.clone(),
+                start,
+                based_on,
+                limits,
+                registered,
             }
-            let request = proto::TopicMembershipsRequest {
-                filter: Some(filter.to_string()),
-                after: after.to_owned(),
-                limit,
-                ..Default::default()
-            };
-            let read_all = async |partitions: Vec<PartitionId>| {
-                let reads = partitions
-                    .into_iter()
-                    .map(|it| self.read(it, request.clone()));
-                let pages = try_join_all(Vec::from_iter(reads)).await?;
-                Ok::<_, Error>(Vec::from_iter(pages.into_iter().flat_map(|(_, page)| page)))
-            };
-            let (mut all, mut unread) = (Vec::new(), Vec::from_iter(self.partitions.all()));
-            // The partition of a chat knows where it has members. A local replica of it spares a round trip, if it is current.
-            if filter.is_exact() && self.control.allows(Version::MEMBERSHIP_DIRECTORY) {
-                let own = partition_of(filter.as_str(), self.partitions.count());
-                let local = self.partitions.groups.partition(own);
-                let local = local.and_then(|it| {
-                    it.with_state(|state| state.memberships().member_partitions(filter.as_str()))
-                });
-                let likely = Vec::from_iter(local.into_iter().flatten().filter(|it| *it != own));
-                unread.retain(|it| *it != own && likely.binary_search(it).is_err());
-                let mut reply;
-                (reply, all) = try_join(self.ask(own, request.clone()), read_all(likely)).await?;
-                if let Some(known) = reply.member_partitions.take() {
-                    unread.retain(|it| known.partitions.binary_search(&it.0.into()).is_ok());
-                }
-                all.extend(decode(reply)?.1);
-            }
-            all.extend(read_all(unread).await?);
-            all.sort_unstable_by(|a, b| a.user.cmp(&b.user));
-            all.truncate(limit as usize);
-            Ok(all)
-        })
-    }
-
-    /// Lists up to `limit` memberships of a partition's users, after the one of this user and
-    /// filter. Empty names begin the list. It needs [`Version::DUMPS`].
-    ///
-    /// # Errors
-    /// As [`of_user`](Self::of_user).
-    pub fn of_partition(
-        &self,
-        partition: PartitionId,
-        (user, filter): (&str, &str),
-        limit: u32,
-    ) -> BoxFuture<'_, Result<Vec<TopicMembership>, Error>> {
-        let request = proto::TopicMembershipsRequest {
-            after_user: Some(user.to_owned()),
-            after: filter.to_owned(),
-            limit,
-            ..Default::default()
         };
-        Box::pin(async move { Ok(self.read(partition, request).await?.1) })
+        Record::TopicMembership(Box::new(record))
     }
-
-    async fn read(
-        &self,
-        partition: PartitionId,
-        request: proto::TopicMembershipsRequest,
-    ) -> Result<(Position, Vec<TopicMembership>), Error> {
-        decode(self.ask(partition, request).await?)
-    }
-
-    /// A request without an index is linearizable.
-    async fn ask(
-        &self,
-        partition: PartitionId,
-        mut request: proto::TopicMembershipsRequest,
-    ) -> Result<proto::TopicMembershipsReply, Error> {
-        request.partition = u32::from(partition.0);
-        if request.at_least == 0 {
-            request.at_least = self.partitions.read_index(partition).await?;
-        }
-        let (asking, request) = (self.partitions.asking(), &request);
-        let here = || async move {
-            let served = serve(&self.partitions.groups, request.clone());
-            tokio::time::timeout(LOCAL_WITHIN, served).await.ok()?.ok()
-        };
-        let leader = || asking.leader(partition, request.clone(), ANSWER_WITHIN);
-        let too_late = Error::NotProposed("a user's partition does not answer");
-        here_or_leader(self.partitions.reading(), here, leader, too_late).await
-    }
-}
-
-fn decode(reply: proto::TopicMembershipsReply) -> Result<(Position, Vec<TopicMembership>), Error> {
-    let memberships = TopicMembership::decode_list(reply.memberships);
-    let memberships =
-        memberships.map_err(|_| Error::NotProposed("another node sent unreadable memberships"))?;
-    Ok((Position(reply.revision), memberships))
 }

@@ -103,7 +103,7 @@ impl ChatNotices {
                 chat: mark.chat.clone(),
                 kind,
             }));
-            if mark.read.is_some() || mark.muted_until_ms.is_some() {
+            if mark.read.is_some() || mark.muted_until_ms.is_some() || mark.is_updated {
                 marks.push(mark);
             }
         }
@@ -195,6 +195,7 @@ fn decode(notice: &proto::ChatNotice) -> Option<(Mark, Option<ActivityKind>)> {
         by: ClientId(notice.by.as_str().try_into().ok()?),
         read: notice.read.map(Position),
         muted_until_ms: notice.muted_until_ms,
+        is_updated: notice.is_updated,
     };
     let kind = (notice.receipt.map(|it| ActivityKind::Read(Position(it))))
         .or_else(|| notice.is_typing.then_some(ActivityKind::Typing))

@@ -45,7 +45,7 @@ pub use magpie_archive::{
     HistoryWindow, MessageKinds, NewSink, SinkError, SinkStatus, SinkUpdate, Sinks, archived_of,
     entry_of, expiry_of,
 };
-pub use magpie_chats::{Hurry, MembershipOutcome, TopicMemberships};
+pub use magpie_chats::{Hurry, MembershipOutcome, TopicMemberships, WantedTexts};
 pub use magpie_control::{
     Access, Disk, Formats, Health, Lease, Load, Loads, Members, NodeLoad, Removal, Standing,
     StoredIdentity, history_dir,

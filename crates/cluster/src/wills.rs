@@ -103,7 +103,7 @@ impl Wills {
         for group in groups {
             let members = self
                 .memberships
-                .of_filter(&group, "", MEMBERS_MAX)
+                .of_filter(&group, "", MEMBERS_MAX, crate::WantedTexts::None)
                 .await
                 .ok()?;
             let has_history = !members.is_empty() && !rules.is_empty();

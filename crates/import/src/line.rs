@@ -12,7 +12,8 @@ use magpie_codec::{
 };
 use magpie_state::control::ROUTE_LIMITS;
 use magpie_state::{
-    Archived, HistoryRule, MembershipOptions, Restrictions, TopicMembership, VisibleHistory,
+    Archived, HistoryRule, MembershipOptions, MembershipTexts, Restrictions, TopicMembership,
+    VisibleHistory,
 };
 
 use crate::findings::Origin;
@@ -283,6 +284,10 @@ fn membership<'a>(fields: &mut Fields<'a>, latest_ms: u64) -> Parsed<Membership<
         read_ms: fields.time(["read_at", "read_at_ms"], latest_ms)?,
         cleared_ms: fields.time(["cleared_at", "cleared_at_ms"], latest_ms)?,
         muted_until_ms: fields.time(["muted_until", "muted_until_ms"], u64::MAX)?,
+        texts: MembershipTexts {
+            data: fields.optional("data", Value::checked)?,
+            private: fields.optional("private", Value::checked)?,
+        },
     };
     let times = [
         membership.read_ms,
@@ -292,6 +297,9 @@ fn membership<'a>(fields: &mut Fields<'a>, latest_ms: u64) -> Parsed<Membership<
     let has_marker = !membership.ids.is_empty() || times.iter().any(|it| *it > Some(0));
     if has_marker && !membership.filter.is_exact() {
         return Err("a filter with a wildcard takes no message ids, markers or mutes".into());
+    }
+    if membership.texts.private.is_some() && !membership.filter.is_exact() {
+        return Err("a filter with a wildcard takes no \"private\"".into());
     }
     Ok(membership)
 }

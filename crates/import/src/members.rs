@@ -2,9 +2,10 @@
 //! found for it, and writes the rows of the partitions.
 //!
 //! ```text
-//! record = partition user filter origin TERMS options joined_ms muted_until_ms
+//! record = partition user filter origin TERMS options joined_ms muted_until_ms text text
 //!        | query evidence position
 //! query  = partition user filter origin ANSWER bookmark
+//! text   = 0 | 1 length bytes
 //! ```
 
 use std::borrow::Cow;
@@ -16,8 +17,8 @@ use magpie_codec::{QoS, Text, TopicFilter};
 use magpie_state::control::ControlState;
 use magpie_state::partition::TopicMemberships;
 use magpie_state::{
-    Marker, MembershipLimits, MembershipOptions, MembershipStart, Position, TopicMembership,
-    VisibleHistory, partition_of, partitions_of,
+    Marker, MembershipLimits, MembershipOptions, MembershipStart, MembershipTexts, OpaqueText,
+    Position, TopicMembership, VisibleHistory, partition_of, partitions_of,
 };
 
 use crate::findings::{Findings, Origin};
@@ -39,6 +40,7 @@ pub(crate) struct Membership<'a> {
     pub(crate) read_ms: Option<u64>,
     pub(crate) cleared_ms: Option<u64>,
     pub(crate) muted_until_ms: Option<u64>,
+    pub(crate) texts: MembershipTexts,
 }
 
 /// The positions that a membership holds.
@@ -149,6 +151,8 @@ impl Members {
             out.extend([options.may_publish, options.receipts].map(u8::from));
             out.put_u64(membership.joined_ms.unwrap_or(0));
             out.put_u64(membership.muted_until_ms.unwrap_or(0));
+            put_text(out, membership.texts.data.as_ref());
+            put_text(out, membership.texts.private.as_ref());
         })?;
         Ok(MemberKey(key))
     }
@@ -294,5 +298,25 @@ fn read_terms(user: Text, filter: TopicFilter, mut terms: &[u8]) -> TopicMembers
         options,
         start,
         marker,
+        texts: MembershipTexts {
+            data: take_text(&mut terms),
+            private: take_text(&mut terms),
+        },
     }
+}
+
+fn put_text(out: &mut Vec<u8>, text: Option<&OpaqueText>) {
+    out.push(text.is_some().into());
+    if let Some(text) = text {
+        out.put_u16(text.as_str().len() as u16);
+        out.extend_from_slice(text.as_str().as_bytes());
+    }
+}
+
+fn take_text(rest: &mut &[u8]) -> Option<OpaqueText> {
+    let length = (rest.get_u8() != 0).then(|| usize::from(rest.get_u16()))?;
+    let text = str::from_utf8(&rest[..length]).expect("it was a string");
+    let text = OpaqueText::try_from(text).expect("a checked text");
+    rest.advance(length);
+    Some(text)
 }

@@ -39,8 +39,9 @@ pub use ident::{
 pub use log_message::LogMessage;
 pub use machine::{LogExcerpt, RecordSummary, RecordTable, Row, RowValue, StateMachine, Tables};
 pub use partition::chats::record::{
-    DirectoryRecord, FilterHash, Marker, MembershipChange, MembershipLimits, MembershipOptions,
-    MembershipStart, TopicMembership, TopicMembershipRecord, UserDigest, VisibleHistory,
+    DirectoryRecord, FilterHash, KeptOptions, Marker, MembershipChange, MembershipCondition,
+    MembershipLimits, MembershipOptions, MembershipRequest, MembershipStart, MembershipTexts,
+    OpaqueText, TextChange, TopicMembership, TopicMembershipRecord, UserDigest, VisibleHistory,
 };
 pub use record::{
     Archived, Basis, Binding, CloseKind, Condition, ConnectionDetails, ConnectionRecord, Cursor,

@@ -1,20 +1,26 @@
-//! `/users/{name}/chats`: a user's chat list, read markers and mutes.
+//! `/users/{name}/chats` and `/unread`: a user's chat list, read markers, mutes and private texts,
+//! and the unread counts of many users.
+
+use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use magpie_access::Scope::Backend;
 pub use magpie_broker::chats::Chat;
-use magpie_broker::chats::{ChatQuery, MarkRequest};
+use magpie_broker::chats::{ChatQuery, MarkRequest, Unread};
 use magpie_broker::history::Code;
 use magpie_codec::{Text, TopicName};
 use magpie_state::ClientId;
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::memberships::text_change;
 use crate::error::ApiError;
-use crate::extract::{Body, Path, Query};
+use crate::extract::{Body, LIST_BYTES_MAX, Path, Query, nullable};
 use crate::route::Route;
 use crate::state::SharedState;
+
+const UNREAD_USERS_MAX: usize = 1000;
 
 const NAME: &str = "The user name.";
 const NOT_ENABLED: &str = "`cluster.chats` is not set, or the data format is below 5.";
@@ -30,12 +36,18 @@ pub(super) fn routes() -> Vec<Route> {
             .response(409, NOT_ENABLED),
         Route::put("/users/{name}/chats/{topic}", mark)
             .scopes(&[Backend])
-            .doc("markChat", "Move a user's read marker in a chat forward, mute the chat, or clear it for this user. The user's devices are notified.")
+            .doc("markChat", "Move a user's read marker in a chat forward, mute the chat, clear it for this user, or set the user's private text. The user's devices are notified.")
             .parameter("name", NAME)
             .parameter("topic", "The topic of the chat.")
             .response_of::<schema::ChatMarker>(200, "The marker as it is now.")
             .response(404, "The user is no member of this chat.")
-            .response(409, "`cluster.chats` is not set, or the data format is below 5, or below 7 with `clear`."),
+            .response(409, "`cluster.chats` is not set, or the data format is below 5, or below 7 with `clear`, or below 8 with `private`."),
+        Route::post("/unread", unread)
+            .scopes(&[Backend])
+            .body_bytes_max(LIST_BYTES_MAX)
+            .doc("countUnread", "Count the unread messages of up to 1,000 users, as for badges. It changes nothing.")
+            .response_of::<schema::UnreadCounts>(200, "The sums over each user's chat list.")
+            .response(409, NOT_ENABLED),
     ]
 }
 
@@ -55,18 +67,45 @@ pub struct Params {
 }
 
 /// A change of a marker. It needs at least one field.
+#[derive(Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct MarkerChange {
+    /// The id of the newest message that the user has read. A lower id than the marker changes nothing.
+    pub read: Option<String>,
+    /// The end of the mute, as Unix time in milliseconds; 0 or null unmutes.
+    #[serde(
+        default,
+        deserialize_with = "null_as_zero",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub muted_until_ms: Option<u64>,
+    /// Hides the messages up to this id from the user, for as long as the membership lasts. A lower
+    /// id than an earlier one changes nothing.
+    pub clear: Option<String>,
+    /// The user's own opaque text of up to 512 bytes, which appears in the user's chat list. Null
+    /// clears it.
+    #[serde(
+        default,
+        deserialize_with = "nullable",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub private: Option<Option<String>>,
+}
+
+/// The users whose unread messages to count.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct MarkerChange {
-    /// The id of the newest message that the user has read. A lower id than the marker changes nothing.
-    read: Option<String>,
-    /// The end of the mute, as Unix time in milliseconds; 0 or null unmutes.
-    #[serde(default, deserialize_with = "null_as_zero")]
-    muted_until_ms: Option<u64>,
-    /// Hides the messages up to this id from the user, for as long as the membership lasts. A lower
-    /// id than an earlier one changes nothing.
-    clear: Option<String>,
+struct UnreadQuery {
+    /// User names.
+    #[cfg_attr(test, schemars(length(max = UNREAD_USERS_MAX)))]
+    users: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct UnreadCounts<'a> {
+    users: BTreeMap<&'a str, Unread>,
 }
 
 fn null_as_zero<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
@@ -101,6 +140,7 @@ async fn mark(
         read,
         muted_until_ms,
         clear,
+        private,
     }): Body<MarkerChange>,
 ) -> Result<Response, ApiError> {
     let chat = TopicName::try_from(topic).map_err(|_| {
@@ -112,6 +152,7 @@ async fn mark(
             read,
             muted_until_ms,
             clear,
+            private: text_change("private", private)?,
         },
     );
     match state
@@ -128,6 +169,23 @@ async fn mark(
     }
 }
 
+async fn unread(
+    State(state): State<SharedState>,
+    Body(UnreadQuery { users }): Body<UnreadQuery>,
+) -> Result<Response, ApiError> {
+    if users.len() > UNREAD_USERS_MAX {
+        let error = format!("send at most {UNREAD_USERS_MAX} users in one request");
+        return Err(ApiError::bad_request(&error).field("users"));
+    }
+    let users = users.into_iter().enumerate();
+    let users = users.map(|(at, name)| user(name).map_err(|it| it.field(format!("users[{at}]"))));
+    let users = users.collect::<Result<_, _>>()?;
+    let sums = state.node()?.chats().unread(users).await?;
+    let users = sums.iter().map(|(user, sum)| (user.as_str(), *sum));
+    let users = users.collect();
+    Ok(Json(UnreadCounts { users }).into_response())
+}
+
 fn user(name: String) -> Result<Text, ApiError> {
     Text::try_from(name).map_err(|_| ApiError::bad_request(&"not a valid user name").field("name"))
 }
@@ -137,6 +195,8 @@ fn user(name: String) -> Result<Text, ApiError> {
     reason = "the schemas of the types in `magpie_broker::chats`"
 )]
 mod schema {
+    use std::collections::BTreeMap;
+
     use crate::api::messages::schema::HistoryMessage;
 
     /// A page of a user's chats.
@@ -168,8 +228,16 @@ mod schema {
         /// The id up to which the user has cleared the chat; absent if never.
         #[cfg_attr(test, schemars(default, skip_serializing_if = "String::is_empty"))]
         cleared: String,
+        /// The user's own text; absent if it is unset.
+        #[cfg_attr(test, schemars(default, skip_serializing_if = "String::is_empty"))]
+        private: String,
         /// The id at which the membership began.
         joined: String,
+        /// Whether the membership lets the user publish, and no ACL rule denies that.
+        publish: bool,
+        /// The backend's text; absent if it is unset.
+        #[cfg_attr(test, schemars(default, skip_serializing_if = "String::is_empty"))]
+        data: String,
         /// Changes with the part of the history that the user may read.
         scope: String,
         /// The id of the newest message of any kind, including edits, deletes and quiet ones; null if there is none.
@@ -195,6 +263,27 @@ mod schema {
         gap: bool,
     }
 
+    /// The unread messages of users.
+    #[cfg_attr(test, derive(schemars::JsonSchema))]
+    pub(super) struct UnreadCounts {
+        /// One entry for each user of the request, also for a user without chats.
+        users: BTreeMap<String, Unread>,
+    }
+
+    /// The unread messages in all chats of one user. At most 100 of each chat are counted.
+    #[cfg_attr(test, derive(schemars::JsonSchema))]
+    struct Unread {
+        /// The unread messages in the chats that are not muted.
+        unread: u32,
+        /// The number of those chats that have any.
+        chats: u32,
+        /// The unread mentions of the user, also in muted chats.
+        mentions: u32,
+        /// True if these numbers are only lower bounds. Otherwise absent.
+        #[cfg_attr(test, schemars(default, skip_serializing_if = "std::ops::Not::not"))]
+        more: bool,
+    }
+
     /// A user's marker in a chat.
     #[cfg_attr(test, derive(schemars::JsonSchema))]
     pub(super) struct ChatMarker {
@@ -207,5 +296,8 @@ mod schema {
         /// The id up to which the user has cleared the chat; absent if never.
         #[cfg_attr(test, schemars(default, skip_serializing_if = "String::is_empty"))]
         cleared: String,
+        /// The user's own text; absent if it is unset.
+        #[cfg_attr(test, schemars(default, skip_serializing_if = "String::is_empty"))]
+        private: String,
     }
 }

@@ -13,13 +13,16 @@ use magpie_access::Scope::{Backend, Read};
 use magpie_access::{Subject, check_name};
 use magpie_cluster::{Cluster, MembershipOutcome};
 use magpie_codec::{MessageId, QoS, Text, TopicFilter};
-use magpie_state::{MembershipChange, MembershipOptions, TopicMembership, VisibleHistory};
+use magpie_state::{
+    KeptOptions, MembershipChange, MembershipCondition, MembershipOptions, MembershipRequest,
+    TextChange, TopicMembership, VisibleHistory,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::audit::Details;
 use crate::error::ApiError;
-use crate::extract::{Body, LIST_BYTES_MAX, OptionalBody, Path};
+use crate::extract::{Body, LIST_BYTES_MAX, OptionalBody, Path, nullable};
 use crate::route::Route;
 use crate::state::{self, SharedState};
 
@@ -33,7 +36,8 @@ const NAME: &str =
 const FILTER: &str = "The group's topic filter, of at most 512 bytes. It cannot begin with `$`.";
 const IN_EFFECT: &str = "The change is in effect for all of the user's devices.";
 const UNCONFIRMED: &str = "The node is starting, or a node or a partition has not confirmed the change. It may still take effect: retry until the status is 200.";
-const OLD_FORMAT: &str = "This needs data format 4: see `magpie ctl upgrade`.";
+const OLD_FORMAT: &str =
+    "This needs data format 4, or 8 with `data` or `if`: see `magpie ctl upgrade`.";
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -44,7 +48,7 @@ pub(super) fn routes() -> Vec<Route> {
             .parameter("name", NAME)
             .parameter("filter", FILTER)
             .response(200, IN_EFFECT)
-            .response(409, "A limit on memberships is reached, or this needs data format 4: see `magpie ctl upgrade`.")
+            .response(409, "A limit on memberships is reached, or this needs data format 4, or 8 with `data` or `if`: see `magpie ctl upgrade`.")
             .response(503, UNCONFIRMED),
         Route::delete("/users/{name}/memberships/{filter}", delete)
             .scopes(&[Backend])
@@ -53,7 +57,7 @@ pub(super) fn routes() -> Vec<Route> {
             .parameter("name", NAME)
             .parameter("filter", FILTER)
             .response(200, IN_EFFECT)
-            .response(409, OLD_FORMAT)
+            .response(409, "This needs data format 4: see `magpie ctl upgrade`.")
             .response(503, UNCONFIRMED),
         Route::post("/memberships", change_many)
             .scopes(&[Backend])
@@ -98,6 +102,12 @@ pub struct Membership {
     pub joined_at_ms: u64,
     /// Where the membership began: a message id for each partition that the filter can match. Later messages have higher ids.
     pub since: Vec<String>,
+    /// The backend's text. It is absent if it is unset, and for a key with the scope `read`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<String>,
+    /// The user's own text. It is absent if it is unset, and for a key with the scope `read`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub private: Option<String>,
 }
 
 /// How much of a group's history a member may read: the messages since it `joined`, `all`, or `none`.
@@ -115,7 +125,21 @@ pub enum HistoryAccess {
     None,
 }
 
-/// The options of a membership. One that is left out gets its default.
+/// Applies a change only if the membership is `absent`, or only if it is `present`. With `present`,
+/// the options that are left out stay as they are. A failed condition counts as `unchanged`.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+#[serde(rename_all = "lowercase")]
+#[expect(
+    missing_docs,
+    reason = "comments on the variants would make the schema a oneOf"
+)]
+pub enum Condition {
+    Absent,
+    Present,
+}
+
+/// The options of a membership. One that is left out gets its default, unless `if` is `present`.
 #[derive(Default, Serialize, Deserialize)]
 #[cfg_attr(
     test,
@@ -133,6 +157,17 @@ pub struct Options {
     pub history: Option<HistoryAccess>,
     /// Whether the user shows its read marker, and may read those of the members who do. Default false; true needs data format 5.
     pub receipts: Option<bool>,
+    /// An opaque text of up to 512 bytes, which appears in the user's chat list. Null clears it,
+    /// and leaving it out keeps it. It needs data format 8.
+    #[serde(
+        default,
+        deserialize_with = "nullable",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub data: Option<Option<String>>,
+    /// The condition of the change. It needs data format 8.
+    #[serde(rename = "if", skip_serializing_if = "Option::is_none")]
+    pub condition: Option<Condition>,
 }
 
 /// Changes of memberships: at most 1,000 in all, and each membership at most once.
@@ -170,6 +205,17 @@ pub struct NewMembership {
     /// Whether the user shows its read marker, and may read those of the members who do. Default false; true needs data format 5.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receipts: Option<bool>,
+    /// An opaque text of up to 512 bytes, which appears in the user's chat list. Null clears it,
+    /// and leaving it out keeps it. It needs data format 8.
+    #[serde(
+        default,
+        deserialize_with = "nullable",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub data: Option<Option<String>>,
+    /// The condition of the change. It needs data format 8.
+    #[serde(rename = "if", skip_serializing_if = "Option::is_none")]
+    pub condition: Option<Condition>,
 }
 
 /// A membership to remove.
@@ -189,7 +235,7 @@ pub struct MembershipName {
 pub struct MembershipReport {
     /// The number of memberships that were added, changed or removed.
     pub changed: usize,
-    /// The number of memberships that were already as requested.
+    /// The number of memberships that were already as requested, or whose condition has failed.
     pub unchanged: usize,
     /// The memberships that a limit kept from being added.
     pub refused: Vec<RefusedMembership>,
@@ -254,6 +300,8 @@ async fn change_many(
             qos: it.qos,
             history: it.history,
             receipts: it.receipts,
+            data: it.data,
+            condition: it.condition,
         };
         ("add", at, it.user, it.filter, Some(options))
     });
@@ -282,7 +330,7 @@ async fn change_many(
 
 async fn apply(
     state: &state::State,
-    changes: &[MembershipChange],
+    changes: &[MembershipRequest],
 ) -> Result<MembershipReport, ApiError> {
     let cluster = state.formed_cluster()?;
     let outcomes = cluster.memberships.change(changes, CONFIRMED_WITHIN).await;
@@ -297,7 +345,7 @@ async fn apply(
         warning: warning(state, changes)?,
         ..MembershipReport::default()
     };
-    for (change, outcome) in changes.iter().zip(outcomes) {
+    for (MembershipRequest { change, .. }, outcome) in changes.iter().zip(outcomes) {
         let mut refuse = |error: &str| {
             report.refused.push(RefusedMembership {
                 user: change.user.to_string(),
@@ -315,7 +363,7 @@ async fn apply(
             }
             MembershipOutcome::MemoryFull => {
                 refuse(
-                    "the nodes have no memory for further memberships: remove data, raise memory_max, or add nodes",
+                    "the nodes have no memory for further memberships or their data: remove data, raise memory_max, or add nodes",
                 );
             }
             MembershipOutcome::ClusterLimit => {
@@ -331,11 +379,15 @@ async fn apply(
 }
 
 /// Warns if the cluster's ACL lets a user whom no rule names read one of the groups.
-fn warning(state: &state::State, changes: &[MembershipChange]) -> Result<Option<String>, ApiError> {
+fn warning(
+    state: &state::State,
+    changes: &[MembershipRequest],
+) -> Result<Option<String>, ApiError> {
     let policy = state.policy()?;
     let stranger = Subject::user(Text::default(), Text::default());
     let open = changes
         .iter()
+        .map(|it| &it.change)
         .find(|it| policy.may_subscribe(&stranger, it.filter.as_str()));
     Ok(open.map(|change| match policy.is_open() {
         true => String::from(
@@ -362,7 +414,7 @@ pub(super) async fn remove_all(cluster: &Cluster, user: &str) -> Result<usize, A
             filter: it.filter.clone(),
             options: None,
         });
-        let changes: Vec<_> = changes.collect();
+        let changes: Vec<_> = changes.map(MembershipRequest::from).collect();
         cluster
             .memberships
             .change(&changes, CONFIRMED_WITHIN)
@@ -378,7 +430,7 @@ fn parse_change(
     user: (&str, &str),
     filter: &str,
     options: Option<Options>,
-) -> Result<MembershipChange, ApiError> {
+) -> Result<MembershipRequest, ApiError> {
     let (user, filter) = (user_name(user.0, user.1)?, group_filter(filter)?);
     let levels_max = state.node()?.config().session.topic_levels;
     if options.is_some() && filter.levels().count() > usize::from(levels_max) {
@@ -386,11 +438,26 @@ fn parse_change(
             format!("the filter has more than {levels_max} levels: see session.topic_levels");
         return Err(ApiError::bad_request(&what).field("filter"));
     }
-    Ok(MembershipChange {
+    let change = MembershipChange {
         user,
         filter,
-        options: options.map(Options::parse).transpose()?,
+        options: options.as_ref().map(Options::parse).transpose()?,
+    };
+    let options = options.unwrap_or_default();
+    Ok(MembershipRequest {
+        change,
+        condition: options.condition(),
+        data: text_change("data", options.data)?,
     })
+}
+
+/// Parses the field `data` or `private`, which is `None` if it was left out.
+pub(super) fn text_change(
+    field: &str,
+    value: Option<Option<String>>,
+) -> Result<TextChange, ApiError> {
+    let change = value.map_or(Ok(TextChange::Keep), |it| TextChange::parse(it.as_deref()));
+    change.map_err(|error| ApiError::bad_request(&format!("{field} {error}")).field(field))
 }
 
 fn user_name(field: &str, name: &str) -> Result<Text, ApiError> {
@@ -404,7 +471,20 @@ fn group_filter(filter: &str) -> Result<TopicFilter, ApiError> {
 }
 
 impl Options {
-    fn parse(self) -> Result<MembershipOptions, ApiError> {
+    const fn condition(&self) -> MembershipCondition {
+        match self.condition {
+            None => MembershipCondition::Always,
+            Some(Condition::Absent) => MembershipCondition::Absent,
+            Some(Condition::Present) => MembershipCondition::Present(KeptOptions {
+                qos: self.qos.is_none(),
+                may_publish: self.publish.is_none(),
+                history: self.history.is_none(),
+                receipts: self.receipts.is_none(),
+            }),
+        }
+    }
+
+    fn parse(&self) -> Result<MembershipOptions, ApiError> {
         let qos = QoS::from_u8(self.qos.unwrap_or(1));
         Ok(MembershipOptions {
             qos: qos.ok_or_else(|| ApiError::bad_request(&"qos must be 0, 1 or 2").field("qos"))?,
@@ -427,6 +507,7 @@ impl Membership {
             options,
             start,
             marker: _,
+            texts,
         } = membership;
         let since = start.since.iter();
         let since = since
@@ -444,6 +525,8 @@ impl Membership {
             receipts: options.receipts,
             joined_at_ms: start.at_ms,
             since: since.map(|id| id.text().as_str().to_owned()).collect(),
+            data: texts.data.as_ref().map(String::from),
+            private: texts.private.as_ref().map(String::from),
         }
     }
 }

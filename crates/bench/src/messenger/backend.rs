@@ -108,6 +108,8 @@ impl Backend {
                 qos: None,
                 history: None,
                 receipts: Some(true),
+                data: None,
+                condition: None,
             })
         };
         let body = MembershipChanges {

@@ -1,7 +1,7 @@
 //! A user's topic memberships as a source of permission, beside the ACL. A deny rule wins over them.
 
 use magpie_access::{Action, Modes, Policy, Subject};
-use magpie_cluster::{Cluster, Error, HistoryWindow};
+use magpie_cluster::{Cluster, Error, HistoryWindow, WantedTexts};
 use magpie_codec::{Message, QoS, Text, TopicFilter};
 use magpie_state::{Basis, PartitionId, Position, VisibleHistory, any_covering};
 
@@ -25,6 +25,8 @@ struct Grant {
     may_publish: bool,
     history: VisibleHistory,
     receipts: bool,
+    /// A checksum of the text `data`, by which a connection notices a change. It fills padding.
+    data_digest: u32,
     /// The positions at the join.
     since: Box<[(PartitionId, Position)]>,
 }
@@ -43,7 +45,7 @@ impl UserMemberships {
     ) -> Result<Self, Error> {
         let (revision, all) = cluster
             .memberships
-            .of_user_at(user, "", u32::MAX, index)
+            .of_user_at(user, "", u32::MAX, index, WantedTexts::Data)
             .await?;
         let has_wildcards = all.iter().any(|it| !it.filter.is_exact());
         let cleared = all
@@ -57,6 +59,7 @@ impl UserMemberships {
             may_publish: it.options.may_publish,
             history: it.options.history,
             receipts: it.options.receipts,
+            data_digest: (it.texts.data).map_or(0, |it| !crc32fast::hash(it.as_str().as_bytes())),
             since: it.start.since,
         });
         Ok(Self {
@@ -108,6 +111,12 @@ impl UserMemberships {
     pub(crate) fn history_of(&self, chat: &str) -> Option<(VisibleHistory, Position)> {
         self.of_chat(chat)
             .map(|it| (it.history, self.cleared(chat)))
+    }
+
+    /// The option `publish` and a checksum of `data`; `None` without the membership.
+    pub(crate) fn row_fields_of(&self, chat: &str) -> Option<(bool, u32)> {
+        self.of_chat(chat)
+            .map(|it| (it.may_publish, it.data_digest))
     }
 
     /// The position up to which the user has cleared a chat.

@@ -5,11 +5,13 @@ pub(crate) mod memberships;
 pub(crate) mod watches;
 
 use magpie_cluster::HistoryWindow;
-use magpie_codec::TopicName;
+use magpie_codec::{Text, TopicName};
 
+use super::ChatQuery;
 use super::auth::without_cleared;
+use super::list::is_silenced;
 use super::markers::require_receipts;
-use super::request::ChatRequest;
+use super::request::{Candidates, ChatRequest};
 use crate::connection::requester::Requester;
 use crate::delivery::history::{Code, Failure};
 
@@ -34,15 +36,28 @@ impl Requester<'_> {
         if !chat.is_empty() && is_denied(chat) {
             return Err(denied());
         }
-        let chats = || {
-            let filters = permissions
-                .memberships()
-                .into_iter()
-                .flat_map(|it| it.subscriptions());
-            let chats = filters.filter_map(|(filter, _)| TopicName::try_from(filter.as_str()).ok());
-            chats.filter(|it| !is_denied(it.as_str())).collect()
+        let candidates = |user: &Text, query: &ChatQuery| {
+            let page = self.node.chats.known_page(user, query);
+            let memberships = permissions.memberships().into_iter();
+            let mut topics: Vec<TopicName> = match &page {
+                Some(page) => page.topics().cloned().collect(),
+                None => memberships
+                    .flat_map(|it| it.subscriptions())
+                    .filter_map(|(filter, _)| filter.as_str().try_into().ok())
+                    .collect(),
+            };
+            topics.retain(|it| !is_denied(it.as_str()));
+            topics.sort_unstable();
+            let silenced = topics.iter();
+            let silenced = silenced.filter(|it| is_silenced(&policy, subject, it.as_str()));
+            Candidates {
+                silenced: silenced.cloned().collect(),
+                topics,
+                page,
+            }
         };
-        ChatRequest::parse(chat, payload, user, chats)
+        let packet_bytes_max = self.session.packet_bytes_max().unwrap_or(u32::MAX);
+        ChatRequest::parse(chat, payload, user, packet_bytes_max as usize, candidates)
     }
 
     fn may_watch(&self, chat: &TopicName) -> Result<(), Failure> {

@@ -2,23 +2,34 @@
 //!
 //! A list reads the markers from the user's partition, then the newest message of every chat, and then counts only in the chats of the page
 //! whose newest message is unread. If all chats fit into the page, one read does both. With
-//! `since`, it first drops the chats that have not changed.
+//! `since`, it first drops the chats that have not changed. Later pages follow an [`order`] that the
+//! node remembers, and read only their own chats.
 
 mod changes;
+mod messages;
+mod order;
+mod permit;
 mod sync;
+mod unread;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::try_join_all;
-use magpie_access::{Action, Modes, Policy, Subject};
-use magpie_cluster::{HISTORY_SELECTIONS_MAX, HistoryPage, HistorySelection, HistoryWindow};
+use magpie_access::Policy;
+use magpie_cluster::{HISTORY_SELECTIONS_MAX, HistorySelection, HistoryWindow};
 use magpie_codec::{Text, TopicName};
-use magpie_state::{PartitionId, Position, TopicMembership, Version, VisibleHistory};
+use magpie_state::{PartitionId, Position, TopicMembership, Version};
 use serde::{Deserialize, Serialize};
 
+use self::messages::count_early;
+use self::order::Place;
+pub(super) use self::order::{KnownPage, Orders};
+pub(super) use self::permit::{Permit, is_silenced};
+use self::permit::{subject_of, undenied_windows};
 use self::sync::{Cursor, Digests, SyncPoint};
+pub use self::unread::Unread;
 use super::{Chats, Marked};
 use crate::chats::auth::without_cleared;
 use crate::delivery::history::request::{COUNT_DEFAULT, COUNT_MAX};
@@ -76,6 +87,13 @@ pub struct Chat {
     /// The id at which the membership began.
     #[serde(default)]
     pub joined: String,
+    /// Whether the membership lets the user publish, and no rule denies that. A node of release
+    /// 0.6.0 omits it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub publish: Option<bool>,
+    /// The backend's text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<String>,
     /// A digest of the part of the chat's history that the user may read.
     #[serde(default)]
     pub scope: String,
@@ -104,11 +122,16 @@ pub struct Chat {
     /// The time of `newest`, or else of the join.
     #[serde(skip)]
     active_ms: u64,
+    /// The digest of the chats that follow this one, if the node remembers their order.
+    #[serde(skip)]
+    order: Option<u32>,
 }
 
 /// A chat while its list is read.
 struct Row {
     chat: Chat,
+    topic: TopicName,
+    is_silenced: bool,
     partition: PartitionId,
     read: Position,
     /// The log index of the membership's last change, in the user's partition.
@@ -134,23 +157,35 @@ struct Row {
 }
 
 impl Row {
-    /// The selection that counts the messages of others after the marker.
-    fn unread(&self, user: &Text, count_max: u32) -> Option<HistorySelection> {
-        Some(HistorySelection {
-            above: self.read,
-            limit: count_max,
-            only_count: true,
-            except_sender: Some(user.clone()),
-            mentions_of: self.counts_mentions.then(|| user.clone()),
-            ..self.selection.clone()?
-        })
+    /// A digest of the join and the permissions, which must stay the same while a list is read.
+    fn terms(&self) -> u32 {
+        let mut hasher = crc32fast::Hasher::new();
+        hasher.update(self.chat.joined.as_bytes());
+        hasher.update(self.chat.scope.as_bytes());
+        hasher.update(&[self.is_silenced.into()]);
+        hasher.finalize()
+    }
+
+    fn place(&self) -> Place {
+        let chat = &self.chat;
+        Place::new(chat.active_ms, self.topic.clone(), self.terms(), chat.gap)
+    }
+}
+
+impl ChatQuery {
+    fn limit(&self) -> usize {
+        self.limit.unwrap_or(LIMIT_MAX).clamp(1, LIMIT_MAX) as usize
+    }
+
+    fn count_max(&self) -> u32 {
+        self.count_max.unwrap_or(COUNT_DEFAULT).clamp(1, COUNT_MAX)
     }
 }
 
 impl Chat {
     /// The `after` of the chats that follow this one.
     pub(super) fn cursor(&self, prefix: &str) -> String {
-        format!("{prefix}{}:{}", self.active_ms, self.marked.topic)
+        Cursor::encode(prefix, self.order, self.rank())
     }
 
     fn rank(&self) -> (Reverse<u64>, &str) {
@@ -165,28 +200,42 @@ impl Chats {
     /// # Errors
     /// Chats are not enabled, the query is invalid, or a partition is unavailable.
     pub async fn list(&self, user: &Text, query: &ChatQuery) -> Result<ChatList, Failure> {
-        let policy = Arc::clone(&self.cluster.access.policy().borrow());
-        let subject = Subject {
-            is_superuser: policy.user(user).is_some_and(|it| it.is_superuser),
-            ..Subject::user(user.clone(), Text::default())
+        let policy = self.policy();
+        let subject = subject_of(&policy, user);
+        let permit = |it: &TopicMembership| {
+            Some(Permit {
+                windows: undenied_windows(&policy, &subject, it)?,
+                is_silenced: is_silenced(&policy, &subject, it.filter.as_str()),
+            })
         };
-        let windows = |it: &TopicMembership| undenied_windows(&policy, &subject, it);
-        let list = self.list_within(user, query, usize::MAX, windows).await;
+        let page = self.known_page(user, query);
+        let list = self
+            .list_within(user, query, page.as_ref(), usize::MAX, permit)
+            .await;
         count_request("http", &list);
         list
     }
 
-    /// `windows` returns the user's permission to read a chat's history; `None` leaves the chat out. The answer should fit into `bytes_max`.
+    /// The chats of the requested page, if this node remembers their order.
+    pub(super) fn known_page(&self, user: &Text, query: &ChatQuery) -> Option<KnownPage> {
+        let cursor = Cursor::parse(query.after.as_deref()?, &self.owner(user)).ok()?;
+        let after = (cursor.rank, cursor.order?);
+        self.orders.page(user, after, query.limit())
+    }
+
+    /// `known` is the query's [`known_page`](Self::known_page). A chat without a `permit` is left
+    /// out. The answer should fit into `bytes_max`.
     pub(super) async fn list_within(
         &self,
         user: &Text,
         query: &ChatQuery,
+        known: Option<&KnownPage>,
         bytes_max: usize,
-        windows: impl Fn(&TopicMembership) -> Option<Vec<HistoryWindow>>,
+        permit: impl Fn(&TopicMembership) -> Option<Permit>,
     ) -> Result<ChatList, Failure> {
         self.require_chats()?;
         let _startup = self.startups.begin();
-        let owner = format!("{}{user}", self.history.id(PartitionId(0), Position::START));
+        let owner = self.owner(user);
         let cursor = query
             .after
             .as_deref()
@@ -197,7 +246,7 @@ impl Chats {
                 .and_then(|()| SyncPoint::parse_since(it, &owner))
         });
         let (since, mut list) = (since.transpose()?, ChatList::default());
-        let (mut point, mut rows) = self.rows(user, windows).await?;
+        let (mut point, mut rows) = self.rows(user, known, permit).await?;
         // All pages show the logs as the first one did, so no chat moves past the cursor.
         let first = cursor.as_ref().and_then(|it| it.first.as_ref());
         if let Some((first, _)) = first {
@@ -206,41 +255,59 @@ impl Chats {
         for row in &mut rows {
             row.index = point.indexes.get(&row.partition).map_or(0, |it| *it);
         }
-        let is_partial = match (&since, &cursor) {
-            (None, _) => false,
-            (Some(since), None) => {
-                self.keep_changed_on_first_page(&mut rows, (since, &point), &mut list, bytes_max)
-                    .await?
-            }
-            (Some(since), Some(_)) => {
-                let is_partial = first.is_some_and(|it| it.1);
-                if since.cluster == point.cluster {
+        let mut is_partial = since.is_some() && first.is_some_and(|it| it.1);
+        let (last, point) = if let Some((page, (first, _))) = known.zip(first) {
+            let mut point = first.clone();
+            point.is_unreliable |= !self.fill_known(user, query, page, &mut rows).await?;
+            let last = page.places().last().filter(|it| it.1.is_some());
+            let last = last.map(|(it, order)| (order, it.active_ms, it.topic.clone()));
+            (last, point)
+        } else {
+            match (&since, &cursor) {
+                (Some(since), None) => {
+                    let points = (since, &point);
+                    is_partial = self
+                        .keep_changed_on_first_page(&mut rows, points, &mut list, bytes_max)
+                        .await?;
+                }
+                (Some(since), Some(_)) if since.cluster == point.cluster => {
                     let changes = self.changes(&rows, since).await?;
                     changes.apply(&mut rows, is_partial);
                 }
-                is_partial
+                _ => {}
             }
+            let has_next = self
+                .fill_page(user, query, cursor.as_ref(), &mut rows)
+                .await?;
+            let last = rows.last().filter(|_| has_next);
+            let last = last.map(|it| (it.chat.order, it.chat.active_ms, it.topic.clone()));
+            let checked = first.map(|it| it.0.clone().checked_against(&point));
+            (last, checked.unwrap_or(point))
         };
-        let has_next = self
-            .fill_page(user, query, cursor.as_ref().map(|it| it.rank), &mut rows)
-            .await?;
         list.chats = rows.into_iter().map(|it| self.finish(it)).collect();
         // The cursor of an older release has no point to continue from.
         if self.cluster.allows(Version::LIVE_CHATS)
             && cursor.as_ref().is_none_or(|it| it.first.is_some())
         {
-            let mut point =
-                first.map_or_else(|| point.clone(), |it| it.0.clone().checked_against(&point));
+            let mut point = point;
             point.is_unreliable |= list.chats.iter().any(|it| it.incomplete);
             let sync = point.encode(&owner);
             (list.cursor_prefix, list.sync) = (Cursor::prefix(&sync, is_partial), Some(sync));
         }
-        list.next = list
-            .chats
-            .last()
-            .filter(|_| has_next)
-            .map(|it| it.cursor(&list.cursor_prefix));
+        list.next = last.map(|(order, active_ms, topic)| {
+            let rank = (Reverse(active_ms), topic.as_str());
+            Cursor::encode(&list.cursor_prefix, order, rank)
+        });
         Ok(list)
+    }
+
+    fn policy(&self) -> Arc<Policy> {
+        Arc::clone(&self.cluster.access.policy().borrow())
+    }
+
+    /// Binds a `sync` to its user and its cluster.
+    fn owner(&self, user: &Text) -> String {
+        format!("{}{user}", self.history.id(PartitionId(0), Position::START))
     }
 
     /// Clients of release 0.5.0 do not know `gap`. A `latest` above their cursor makes them request
@@ -253,13 +320,17 @@ impl Chats {
         row.chat
     }
 
-    /// The user's chats without their messages, and the point up to which those are to be read.
+    /// The user's chats without their messages, or only those of a `known` page. Also returns the
+    /// point up to which the messages are to be read.
     async fn rows(
         &self,
         user: &Text,
-        windows: impl Fn(&TopicMembership) -> Option<Vec<HistoryWindow>>,
+        known: Option<&KnownPage>,
+        permit: impl Fn(&TopicMembership) -> Option<Permit>,
     ) -> Result<(SyncPoint, Vec<Row>), Failure> {
-        let memberships = self.cluster.memberships.with_changes(user).await;
+        let only = known.into_iter().flat_map(KnownPage::topics);
+        let only = only.map(ToString::to_string).collect();
+        let memberships = self.cluster.memberships.with_changes(user, only).await;
         let (marks, memberships) = memberships.map_err(unavailable)?;
         let (mut digests, mut rows) = (Digests::new(self.cluster.history.rules()), Vec::new());
         for membership in &memberships {
@@ -267,59 +338,121 @@ impl Chats {
             let Ok(topic) = TopicName::try_from(membership.filter.as_str()) else {
                 continue;
             };
-            let windows = windows(membership);
-            let scope = digests.add(&topic, membership, windows.as_deref());
-            rows.extend(windows.map(|it| self.row(&topic, membership, it, scope)));
+            let permit = permit(membership);
+            let scope = digests.add(&topic, membership, permit.as_ref());
+            rows.extend(permit.map(|it| self.row(topic, membership, it, scope)));
         }
+        count_rows(memberships.len());
         let read = rows.iter().filter(|it| it.selection.is_some());
-        let indexes = BTreeSet::from_iter(read.map(|it| it.partition)).into_iter();
-        let indexes = indexes.map(async |partition| {
-            Ok::<_, Failure>((partition, self.history.index(partition).await?))
-        });
-        let indexes = try_join_all(Vec::from_iter(indexes)).await?;
+        let indexes = self.indexes(read.map(|it| it.partition).collect()).await?;
         Ok((digests.into_point(self.cluster.id(), marks, indexes), rows))
     }
 
-    /// Keeps the rows of the page that follows `after`, and completes them. Returns whether another page follows.
+    /// Takes a read index of each partition.
+    async fn indexes(
+        &self,
+        partitions: BTreeSet<PartitionId>,
+    ) -> Result<Vec<(PartitionId, u64)>, Failure> {
+        let indexes = partitions.into_iter().map(async |partition| {
+            Ok::<_, Failure>((partition, self.history.index(partition).await?))
+        });
+        try_join_all(Vec::from_iter(indexes)).await
+    }
+
+    /// Keeps the rows of the page that follows the cursor, and completes them. Returns whether
+    /// another page follows. Many clients read only the first page, so only a later one leaves its
+    /// order behind.
     async fn fill_page(
         &self,
         user: &Text,
         query: &ChatQuery,
-        after: Option<(Reverse<u64>, &str)>,
+        cursor: Option<&Cursor<'_>>,
         rows: &mut Vec<Row>,
     ) -> Result<bool, Failure> {
-        let limit = query.limit.unwrap_or(LIMIT_MAX).clamp(1, LIMIT_MAX) as usize;
-        let count_max = query.count_max.unwrap_or(COUNT_DEFAULT).clamp(1, COUNT_MAX);
-        if after.is_none() && rows.len() <= limit.min(HISTORY_SELECTIONS_MAX / 2) {
-            for row in rows.iter_mut() {
-                row.early_count = row.unread(user, count_max);
-            }
+        let limit = query.limit();
+        let after = cursor.map(|it| it.rank);
+        let keeps_order = cursor.is_some_and(|it| it.first.is_some())
+            && self.cluster.allows(Version::CHAT_ORDER_DIGESTS);
+        if after.is_none() && rows.len() <= limit {
+            count_early(rows, user, query.count_max());
         }
         // One more than the limit shows whether another page follows.
         let keep_page = |rows: &mut Vec<Row>| {
-            rows.retain(|it| after.is_none_or(|after| it.chat.rank() > after));
             rows.sort_unstable_by(|a, b| a.chat.rank().cmp(&b.chat.rank()));
             rows.truncate(limit + 1);
         };
         let reads =
             by_partition(rows.drain(..), |it| it.partition).map(async |(partition, mut rest)| {
                 let (mut page, mut searches) = (Vec::new(), SEARCHES_MAX);
+                let mut places = Vec::new();
                 while !rest.is_empty() {
                     let mut rows =
                         rest.split_off(rest.len().saturating_sub(HISTORY_SELECTIONS_MAX));
                     self.find_newest(partition, &mut rows, &mut searches)
                         .await?;
+                    rows.retain(|it| after.is_none_or(|after| it.chat.rank() > after));
+                    places.extend(rows.iter().filter(|_| keeps_order).map(Row::place));
                     page.append(&mut rows);
                     keep_page(&mut page);
                 }
-                Ok::<_, Failure>(page)
+                Ok::<_, Failure>((page, places))
             });
-        let pages = try_join_all(Vec::from_iter(reads)).await?;
-        rows.extend(pages.into_iter().flatten());
+        let mut places = Vec::new();
+        for (mut page, mut some) in try_join_all(Vec::from_iter(reads)).await? {
+            rows.append(&mut page);
+            places.append(&mut some);
+        }
         keep_page(rows);
         let has_next = rows.len() > limit;
         rows.truncate(limit);
+        if places.len() > 1 {
+            let page = KnownPage::first_of(places, limit);
+            self.orders.insert(user, &page);
+            for (row, (_, order)) in rows.iter_mut().zip(page.places()) {
+                row.chat.order = order;
+            }
+        }
+        self.complete(user, query.count_max(), rows).await?;
+        Ok(has_next)
+    }
 
+    /// Completes the rows of a known page, and puts them in its order. Returns whether the user
+    /// still has all its chats, with the same joins and permissions.
+    async fn fill_known(
+        &self,
+        user: &Text,
+        query: &ChatQuery,
+        page: &KnownPage,
+        rows: &mut Vec<Row>,
+    ) -> Result<bool, Failure> {
+        magpie_failpoint::case!("a page of chats follows a remembered order");
+        count_early(rows, user, query.count_max());
+        let reads =
+            by_partition(rows.drain(..), |it| it.partition).map(async |(partition, mut rows)| {
+                let mut searches = SEARCHES_MAX;
+                self.find_newest(partition, &mut rows, &mut searches)
+                    .await?;
+                Ok::<_, Failure>(rows)
+            });
+        let found = try_join_all(Vec::from_iter(reads)).await?.into_iter();
+        let mut found = BTreeMap::from_iter(found.flatten().map(|it| (it.topic.clone(), it)));
+        let mut is_unchanged = true;
+        for (place, order) in page.places() {
+            let row = found.remove(&place.topic);
+            is_unchanged &= row.as_ref().is_some_and(|it| it.terms() == place.terms);
+            if let Some(mut row) = row {
+                row.chat.active_ms = place.active_ms;
+                row.chat.gap = place.has_gap;
+                row.chat.order = order;
+                rows.push(row);
+            }
+        }
+        self.complete(user, query.count_max(), rows).await?;
+        Ok(is_unchanged)
+    }
+
+    /// Adds the unread counts and the edits to rows that have their newest messages.
+    async fn complete(&self, user: &Text, count_max: u32, rows: &mut [Row]) -> Result<(), Failure> {
         let unread = rows
             .iter_mut()
             .filter(|it| it.newest > it.read && !it.is_counted);
@@ -336,23 +469,23 @@ impl Chats {
             edited.map(|(partition, rows)| self.find_edits(partition, rows)),
         ))
         .await?;
-        Ok(has_next)
+        Ok(())
     }
 
     fn row(
         &self,
-        topic: &TopicName,
+        topic: TopicName,
         membership: &TopicMembership,
-        windows: Vec<HistoryWindow>,
+        permit: Permit,
         scope: String,
     ) -> Row {
-        let partition = self.cluster.partition_of(topic);
-        let windows = without_cleared(windows, membership.marker.cleared);
-        let selection = self.history.select(topic, windows, 1).ok();
+        let partition = self.cluster.partition_of(&topic);
         Row {
             chat: Chat {
                 marked: self.marked(membership, partition),
                 joined: self.history.id(partition, membership.joined()),
+                publish: Some(membership.options.may_publish && !permit.is_silenced),
+                data: membership.texts.data.as_ref().map(String::from),
                 scope,
                 latest: None,
                 unread: 0,
@@ -364,6 +497,7 @@ impl Chats {
                 incomplete: false,
                 gap: false,
                 active_ms: membership.start.at_ms,
+                order: None,
             },
             partition,
             read: membership.read(),
@@ -375,164 +509,38 @@ impl Chats {
             has_edits: false,
             early_count: None,
             is_counted: false,
-            counts_mentions: self.cluster.allows(Version::MENTIONS),
+            counts_mentions: self.counts_mentions(),
             index: 0,
-            selection: selection.map(|it| HistorySelection {
-                is_newest_first: true,
-                is_for_chats: true,
-                accepts_awaited: true,
-                ..it
-            }),
+            selection: self.selection(&topic, membership, permit.windows),
+            is_silenced: permit.is_silenced,
+            topic,
         }
     }
 
-    /// A reply that is full needs another read. One without any message has only searches that have stopped at their limit, and each of
-    /// those continues while `searches` are left.
-    async fn find_newest(
+    /// Selects a chat's newest message; `None` if the user may read no history.
+    fn selection(
         &self,
-        partition: PartitionId,
-        rows: &mut [Row],
-        searches: &mut usize,
-    ) -> Result<(), Failure> {
-        let mut open = Vec::from_iter(
-            rows.iter_mut()
-                .filter_map(|it| Some((it.selection.clone()?, it))),
-        );
-        while !open.is_empty() {
-            let (selections, mut rows): (Vec<_>, Vec<_>) =
-                std::mem::take(&mut open).into_iter().unzip();
-            let pages = self
-                .read_and_count(partition, &mut rows, selections.clone())
-                .await?;
-            let may_be_full = pages.iter().any(|it| !it.messages.is_empty());
-            for ((mut selection, row), page) in selections.into_iter().zip(rows).zip(pages) {
-                selection.upto = selection.upto.min(page.upto);
-                if let Some((position, time_ms)) = page.quiet {
-                    (row.upto, row.quiet_ms) = (Position(position.0 - 1), time_ms);
-                    magpie_failpoint::case!("a listed chat ends with an edit", page.has_edits);
-                }
-                row.upto = row.upto.min(page.upto);
-                row.chat.upto = page.floor.map(|_| self.history.id(partition, row.upto));
-                row.latest = row.latest.max(page.latest);
-                row.chat.latest = row.latest.map(|it| self.history.id(partition, it));
-                row.has_edits |= page.has_edits;
-                row.chat.incomplete = page.is_awaited;
-                if let Some(stored) = page.messages.first() {
-                    (row.newest, row.chat.active_ms) = (stored.position, stored.published_ms);
-                    row.chat.newest = Some(self.history.preview(partition, stored));
-                    // Later reads of this list must not see later messages.
-                    row.selection = Some(HistorySelection {
-                        after: None,
-                        ..selection
-                    });
-                } else if let Some(next) = page.next.filter(|_| !page.is_awaited) {
-                    if may_be_full || *searches > 0 {
-                        *searches -= usize::from(!may_be_full);
-                        selection.after = Some(next);
-                        open.push((selection, row));
-                    } else {
-                        metrics::counter!("magpie_chat_searches_stopped_total").increment(1);
-                        // The newest message is at most this recent.
-                        let chat = &mut row.chat;
-                        chat.active_ms = chat.active_ms.max(row.quiet_ms);
-                        (chat.incomplete, chat.more, chat.upto) = (true, next.1 > row.read, None);
-                    }
-                }
-            }
-        }
-        Ok(())
+        topic: &TopicName,
+        membership: &TopicMembership,
+        windows: Vec<HistoryWindow>,
+    ) -> Option<HistorySelection> {
+        let windows = without_cleared(windows, membership.marker.cleared);
+        Some(HistorySelection {
+            is_newest_first: true,
+            is_for_chats: true,
+            accepts_awaited: true,
+            ..self.history.select(topic, windows, 1).ok()?
+        })
     }
 
-    /// Reads one selection for each row. Their early counts share the read.
-    async fn read_and_count(
-        &self,
-        partition: PartitionId,
-        rows: &mut [&mut Row],
-        mut selections: Vec<HistorySelection>,
-    ) -> Result<Vec<HistoryPage>, Failure> {
-        selections.extend(rows.iter().filter_map(|it| it.early_count.clone()));
-        let mut pages = self
-            .history
-            .read_upto(partition, rows[0].index, &selections)
-            .await?;
-        let counts = pages.split_off(rows.len());
-        let counted = rows
-            .iter_mut()
-            .filter_map(|it| Some((it.early_count.take()?.limit, it)));
-        for ((limit, row), page) in counted.zip(counts) {
-            // A count that quiet messages have cut short is repeated from the newest message.
-            row.is_counted = !page.is_awaited && (page.next.is_none() || page.count == limit);
-            if row.is_counted {
-                row.chat.unread = page.count;
-                row.chat.mentions = page.mentions;
-                row.chat.more = page.next.is_some();
-            }
-        }
-        Ok(pages)
+    fn counts_mentions(&self) -> bool {
+        self.cluster.allows(Version::MENTIONS)
     }
+}
 
-    /// The search passes no more messages than that for the newest one did.
-    async fn find_edits(&self, partition: PartitionId, rows: Vec<&mut Row>) -> Result<(), Failure> {
-        let search = |row: &Row| {
-            Some(HistorySelection {
-                above: row.newest,
-                edits_of: Some(row.newest),
-                ..row.selection.clone()?
-            })
-        };
-        let mut open = Vec::from_iter(rows.into_iter().filter_map(|it| Some((search(it)?, it))));
-        while !open.is_empty() {
-            let (selections, rows): (Vec<_>, Vec<_>) =
-                std::mem::take(&mut open).into_iter().unzip();
-            let pages = self
-                .history
-                .read_upto(partition, rows[0].index, &selections)
-                .await?;
-            for ((selection, row), page) in selections.into_iter().zip(rows).zip(pages) {
-                row.chat.newest_edit = page
-                    .messages
-                    .first()
-                    .map(|it| self.history.preview(partition, it));
-                if page.messages.is_empty() && page.next.is_some() && !page.is_awaited {
-                    open.push((
-                        HistorySelection {
-                            after: page.next,
-                            ..selection
-                        },
-                        row,
-                    ));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    async fn count_unread(
-        &self,
-        partition: PartitionId,
-        rows: Vec<&mut Row>,
-        user: &Text,
-        count_max: u32,
-    ) -> Result<(), Failure> {
-        let selection = |row: &&mut Row| {
-            Some(HistorySelection {
-                upto: row.newest,
-                ..row.unread(user, count_max)?
-            })
-        };
-        // A row with a newest message has a selection.
-        let selections: Vec<_> = rows.iter().filter_map(selection).collect();
-        let pages = self
-            .history
-            .read_upto(partition, rows[0].index, &selections)
-            .await?;
-        for (row, page) in rows.into_iter().zip(pages) {
-            (row.chat.unread, row.chat.more) = (page.count, page.next.is_some() || page.is_awaited);
-            row.chat.mentions = page.mentions;
-            row.chat.incomplete = page.is_awaited;
-        }
-        Ok(())
-    }
+/// Counts chats that a request reads.
+fn count_rows(rows: usize) {
+    metrics::counter!("magpie_chat_rows_read_total").increment(rows as u64);
 }
 
 fn by_partition<T>(
@@ -542,33 +550,4 @@ fn by_partition<T>(
     let mut groups = BTreeMap::<_, Vec<T>>::new();
     rows.for_each(|row| groups.entry(partition(&row)).or_default().push(row));
     groups.into_iter()
-}
-
-/// The [`own_windows`] that no rule denies; `None` if one denies the whole chat.
-fn undenied_windows(
-    policy: &Policy,
-    subject: &Subject,
-    membership: &TopicMembership,
-) -> Option<Vec<HistoryWindow>> {
-    let chat = membership.filter.as_str();
-    if policy.hides(subject, chat) {
-        return None;
-    }
-    if policy.undenied(subject, Action::History, chat) == Modes::NONE {
-        return Some(Vec::new());
-    }
-    Some(own_windows(membership))
-}
-
-/// The history that a membership alone lets its user read.
-fn own_windows(membership: &TopicMembership) -> Vec<HistoryWindow> {
-    let above = match membership.options.history {
-        VisibleHistory::None => return Vec::new(),
-        VisibleHistory::Joined => membership.joined(),
-        VisibleHistory::All => Position::START,
-    };
-    vec![HistoryWindow {
-        above,
-        ..HistoryWindow::ALL
-    }]
 }

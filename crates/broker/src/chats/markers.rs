@@ -1,9 +1,9 @@
 //! Sets a user's marker in a chat, and reads those of the other members.
 
-use magpie_cluster::{Hurry, Mark};
+use magpie_cluster::{Error, Hurry, Mark, WantedTexts};
 use magpie_codec::{Text, TopicFilter, TopicName};
 use magpie_state::control::Requirement;
-use magpie_state::{ClientId, PartitionId, Position, TopicMembership};
+use magpie_state::{ClientId, PartitionId, Position, TextChange, TopicMembership};
 use serde::{Deserialize, Serialize};
 
 use super::Chats;
@@ -25,6 +25,9 @@ pub struct Marked {
     /// The id up to which the user has cleared the chat.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cleared: Option<String>,
+    /// The user's own text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub private: Option<String>,
     /// It includes the changes up to this index of the log of the user's partition.
     #[serde(skip)]
     pub(crate) index: Option<u64>,
@@ -39,11 +42,18 @@ pub struct MarkRequest {
     pub muted_until_ms: Option<u64>,
     /// The id up to which to hide the messages from the user.
     pub clear: Option<String>,
+    /// The change of the user's own text.
+    pub private: TextChange,
 }
 
 impl MarkRequest {
     pub(crate) const fn only_reads(&self) -> bool {
-        self.muted_until_ms.is_none() && self.clear.is_none()
+        !self.is_ordered() && self.clear.is_none()
+    }
+
+    /// Whether it replaces a value. The positions only rise, so their order does not matter.
+    pub(crate) const fn is_ordered(&self) -> bool {
+        self.muted_until_ms.is_some() || !matches!(self.private, TextChange::Keep)
     }
 }
 
@@ -78,11 +88,20 @@ impl Chats {
         if request.clear.is_some() {
             self.require(&Requirement::CLEARED_CHATS)?;
         }
+        let has_private = request.private != TextChange::Keep;
+        if has_private {
+            self.require(&Requirement::MEMBERSHIP_TEXTS)?;
+        }
         let read = self.committed(request.read, partition, "read").await?;
         let clear = self.committed(request.clear, partition, "clear").await?;
         let muted_until_ms = request.muted_until_ms;
         let memberships = &self.cluster.memberships;
         let mut marked = None;
+        // Only this part can be refused to a member, and then the request has changed nothing.
+        if has_private {
+            let setting = memberships.set_private(&user, &chat, &by, request.private);
+            marked = setting.await.map_err(private_failure)?;
+        }
         if read.is_some() || muted_until_ms.is_some() {
             let mark = Mark {
                 user: user.clone(),
@@ -90,10 +109,11 @@ impl Chats {
                 by,
                 read,
                 muted_until_ms,
+                is_updated: false,
             };
             marked = memberships.mark(mark, hurry).await.map_err(unavailable)?;
-        } else if clear.is_none() {
-            let error = "the request needs read, muted_until_ms or clear";
+        } else if clear.is_none() && !has_private {
+            let error = "the request needs read, muted_until_ms, clear or private";
             return Err(Failure::new(Code::BadRequest, error));
         }
         if let Some(upto) = clear {
@@ -160,7 +180,7 @@ impl Chats {
         let members = self
             .cluster
             .memberships
-            .of_filter(&filter, after, READERS_MAX)
+            .of_filter(&filter, after, READERS_MAX, WantedTexts::None)
             .await;
         let members = members.map_err(unavailable)?;
         // A join counts as read for the member's own list, but not as a receipt.
@@ -188,6 +208,7 @@ impl Chats {
                 .marker
                 .cleared_upto()
                 .map(|it| self.history.id(partition, it)),
+            private: membership.texts.private.as_ref().map(String::from),
             index: None,
         }
     }
@@ -205,6 +226,15 @@ pub(crate) fn require_receipts(receipts: Option<bool>) -> Result<(), Failure> {
         .ok_or_else(no_member)?
         .then_some(())
         .ok_or_else(lacking)
+}
+
+/// A refusal for lack of memory is a known outcome, so it must not close the connection.
+fn private_failure(error: Error) -> Failure {
+    if !matches!(error, Error::Full("memory_max")) {
+        return unavailable(error);
+    }
+    let error = "the nodes have no memory for a longer private text: retry later";
+    Failure::new(Code::RateLimited, error)
 }
 
 fn no_member() -> Failure {

@@ -4,20 +4,24 @@ use std::sync::Arc;
 
 use magpie_cluster::{Cluster, HistoryWindow, Mark};
 use magpie_codec::{Message, MessageId, Text, TopicName};
-use serde_json::{Value, json};
+use magpie_state::{TextChange, TopicMembership};
+use serde_json::{Map, Value, json};
 
+use super::list::{KnownPage, Permit};
 use super::markers::Readers;
 use super::watches::{Members, Notices};
 use super::{ChatList, ChatQuery, Chats, MarkRequest, Marked};
-use crate::delivery::history::Failure;
 use crate::delivery::history::request::{
     Envelope, common_fields, json, json_bytes, refuse_unknown, require_fit, take, topic_name,
 };
+use crate::delivery::history::{Failure, LIMIT_MAX};
 
 /// This many chats of a list count as one request against the rate limit.
 const CHATS_PER_REQUEST: usize = 100;
 /// A chat list may be this large even if `history.answer_size` is lower, so that most users need one request.
 const CHATS_BYTES: usize = 1 << 20;
+/// Every row of a chat list is longer than this.
+const ROW_BYTES_MIN: usize = 200;
 
 /// A request to `$chats/`.
 pub(crate) enum ChatRequest {
@@ -35,11 +39,10 @@ pub(crate) struct ChatRead {
 }
 
 enum Wanted {
-    /// `topics` are the chats that the connection knows, in order.
     Chats {
         user: Text,
         query: ChatQuery,
-        topics: Vec<TopicName>,
+        candidates: Candidates,
     },
     Readers {
         user: Text,
@@ -54,6 +57,16 @@ enum Wanted {
     },
 }
 
+/// The chats that can have a row in the answer to a list.
+pub(super) struct Candidates {
+    /// The chats that the connection knows and that no rule hides, in order.
+    pub(super) topics: Vec<TopicName>,
+    /// Those to which a rule denies publishing, in order.
+    pub(super) silenced: Vec<TopicName>,
+    /// If this is set, the other fields cover only its chats.
+    pub(super) page: Option<KnownPage>,
+}
+
 /// The effect of a request in an open chat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Live {
@@ -66,28 +79,32 @@ pub(crate) enum Live {
 pub(crate) type Answered = (Vec<u8>, Option<Notices>);
 
 impl ChatRequest {
-    /// `chat` is what follows `$chats/`. `chats` returns all chats of the user, in order.
-    pub(crate) fn parse(
+    /// `chat` is what follows `$chats/`. The client accepts packets of `packet_bytes_max`.
+    pub(super) fn parse(
         chat: &str,
         payload: &[u8],
         user: Text,
-        chats: impl FnOnce() -> Vec<TopicName>,
+        packet_bytes_max: usize,
+        candidates: impl FnOnce(&Text, &ChatQuery) -> Candidates,
     ) -> Result<Self, Failure> {
         let (mut fields, bytes_max) = common_fields(payload)?;
         let fields = &mut fields;
         let read = |wanted| Self::Read(ChatRead { wanted, bytes_max });
         let (request, known) = if chat.is_empty() {
+            let limit = take(fields, "limit", "a number of chats")?.unwrap_or(LIMIT_MAX);
+            // Further rows would be read for this page, dropped, and read again for the next one.
+            let fitting = bytes_max.min(packet_bytes_max) / ROW_BYTES_MIN;
             let query = ChatQuery {
-                limit: take(fields, "limit", "a number of chats")?,
+                limit: Some(limit.min(fitting.try_into().unwrap_or(u32::MAX))),
                 count_max: take(fields, "count_max", "a number of messages")?,
                 after: take(fields, "after", "the next of the previous page")?,
                 since: take(fields, "since", "the sync of an earlier list")?,
             };
             (
                 read(Wanted::Chats {
+                    candidates: candidates(&user, &query),
                     user,
                     query,
-                    topics: chats(),
                 }),
                 "a request to $chats/ has limit, count_max, after and since",
             )
@@ -128,10 +145,11 @@ impl ChatRequest {
                 muted_until_ms: take(fields, "muted_until_ms", "a time in Unix milliseconds")?
                     .or_else(|| unmutes.then_some(0)),
                 clear: take(fields, "clear", "a message id")?,
+                private: take_private(fields)?,
             };
             (
                 Self::Mark(topic_name(chat)?, mark),
-                "a request to $chats/TOPIC has read, muted_until_ms and clear, or one of readers, watch and typing",
+                "a request to $chats/TOPIC has read, muted_until_ms, clear and private, or one of readers, watch and typing",
             )
         };
         refuse_unknown(fields, known)?;
@@ -139,11 +157,19 @@ impl ChatRequest {
     }
 }
 
+fn take_private(fields: &mut Map<String, Value>) -> Result<TextChange, Failure> {
+    if !fields.contains_key("private") {
+        return Ok(TextChange::Keep);
+    }
+    let text: Option<String> = take(fields, "private", "a string or null")?;
+    TextChange::parse(text.as_deref()).map_err(|error| Failure::invalid("private", error))
+}
+
 impl ChatRead {
     /// The chats whose permissions the answer depends on.
     pub(crate) fn topics(&self) -> &[TopicName] {
         match &self.wanted {
-            Wanted::Chats { topics, .. } => topics,
+            Wanted::Chats { candidates, .. } => &candidates.topics,
             Wanted::Readers { chat, .. } => std::slice::from_ref(chat),
             Wanted::Watch(_) | Wanted::Unwatch(_) | Wanted::Typing { .. } => &[],
         }
@@ -179,15 +205,19 @@ impl ChatRead {
             Wanted::Chats {
                 user,
                 query,
-                topics,
+                candidates,
             } => {
-                let windows_of = |it: &magpie_state::TopicMembership| {
-                    let at =
-                        topics.binary_search_by(|topic| topic.as_str().cmp(it.filter.as_str()));
-                    windows.get(at.ok()?).cloned()
+                let permit = |it: &TopicMembership| {
+                    let is_it = |topic: &TopicName| topic.as_str().cmp(it.filter.as_str());
+                    let at = candidates.topics.binary_search_by(is_it).ok()?;
+                    Some(Permit {
+                        windows: windows.get(at)?.clone(),
+                        is_silenced: candidates.silenced.binary_search_by(is_it).is_ok(),
+                    })
                 };
                 let bytes = bytes_preferred.max(CHATS_BYTES).min(bytes_max);
-                let mut list = chats.list_within(user, query, bytes, windows_of).await?;
+                let page = candidates.page.as_ref();
+                let mut list = chats.list_within(user, query, page, bytes, permit).await?;
                 list.user = Some(user.to_string());
                 list.now_ms = Some(chats.cluster.clock.now_ms());
                 envelope.chats(list, bytes)
@@ -301,12 +331,14 @@ pub(crate) fn notices_of(cluster: &Cluster, mark: &Mark) -> impl Iterator<Item =
         .map(|it| Some(it).filter(|it| *it > cluster.clock.now_ms()));
     let muted =
         muted.map(|until| json!({"event": "muted", "topic": chat, "muted_until_ms": until}));
+    let updated = (mark.is_updated).then(|| json!({"event": "updated", "topic": chat}));
     read.into_iter()
         .chain(muted)
+        .chain(updated)
         .filter_map(move |body| notice(chat, &body).map(Arc::new))
 }
 
-/// A notice without further fields: `joined`, `left` or `stale`.
+/// A notice without further fields: `joined`, `left`, `updated` or `stale`.
 pub(crate) fn plain_notice(chat: &str, event: &str) -> Option<Message> {
     notice(chat, &json!({"event": event, "topic": chat}))
 }

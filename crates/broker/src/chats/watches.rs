@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join;
-use magpie_cluster::{ChatActivity, Cluster};
+use magpie_cluster::{ChatActivity, Cluster, WantedTexts};
 use magpie_codec::{Text, TopicFilter, TopicName};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
@@ -193,7 +193,7 @@ impl Watches {
         let members = self
             .cluster
             .memberships
-            .of_filter(&filter, "", MEMBERS_MAX + 1)
+            .of_filter(&filter, "", MEMBERS_MAX + 1, WantedTexts::None)
             .await;
         let members = members.map_err(unavailable)?;
         drop(slot);

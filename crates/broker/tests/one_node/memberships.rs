@@ -33,7 +33,10 @@ async fn join_all<const N: usize>(node: &TestNode, user: &'static str, filters: 
     });
     node.cluster
         .memberships
-        .change(&changes, Duration::from_secs(60))
+        .change(
+            &Vec::from_iter(changes.into_iter().map(Into::into)),
+            Duration::from_secs(60),
+        )
         .await
         .unwrap();
 }

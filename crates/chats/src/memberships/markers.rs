@@ -1,4 +1,5 @@
-//! Commits read markers and mutes, and tells the user's other devices and the chat's watchers.
+//! Commits read markers, mutes and private texts, and tells the user's other devices and the chat's
+//! watchers.
 //!
 //! A mark is one record in the user's partition, and shares its log entry with the node's other submissions.
 
@@ -7,7 +8,8 @@ use magpie_codec::{Text, TopicName};
 use magpie_partitions::stream::Stream;
 use magpie_partitions::{Committed, Error, Exception, Mark, proto};
 use magpie_state::{
-    Position, Record, TopicMembership, TopicMembershipRecord, Version, partition_of,
+    ClientId, Position, Record, TextChange, TopicMembership, TopicMembershipRecord, Version,
+    partition_of,
 };
 
 use super::TopicMemberships;
@@ -99,7 +101,48 @@ impl TopicMemberships {
         })
     }
 
-    /// Reads one membership, once the log is applied up to `index`, or else linearizably.
+    /// Changes a user's private text, and returns its membership; `None` if there is none. The
+    /// client `by` gets no notice. It needs data format 8.
+    ///
+    /// # Errors
+    /// [`Error::Full`] at the ceiling of memory. After any other error, the change may still take
+    /// effect.
+    pub fn set_private<'a>(
+        &'a self,
+        user: &'a Text,
+        chat: &'a TopicName,
+        by: &'a ClientId,
+        text: TextChange,
+    ) -> BoxFuture<'a, Result<Option<MarkedMembership>, Error>> {
+        Box::pin(async move {
+            let record = TopicMembershipRecord::Private {
+                user: user.clone(),
+                chat: chat.clone().into(),
+                text,
+            };
+            let records = [Record::TopicMembership(Box::new(record))];
+            let partition = partition_of(user, self.partitions.count());
+            let committed = commit(self.partitions.stream(partition), &records).await?;
+            committed.check_memory()?;
+            let Outcome { index, exception } = Outcome::of(&committed, 0);
+            match exception {
+                Some(Exception::Refused) => return Ok(None),
+                Some(_) => {}
+                None => self.notices.send(proto::ChatNotice {
+                    user: user.to_string(),
+                    chat: chat.to_string(),
+                    by: by.to_string(),
+                    is_updated: true,
+                    ..Default::default()
+                }),
+            }
+            let membership = self.one(user, chat.as_str(), index).await?;
+            Ok(membership.map(|it| (it, index)))
+        })
+    }
+
+    /// Reads one membership with its private text, once the log is applied up to `index`, or else
+    /// linearizably.
     pub(crate) async fn one(
         &self,
         user: &Text,
@@ -110,6 +153,7 @@ impl TopicMemberships {
             user: Some(user.to_string()),
             filter: Some(filter.to_owned()),
             at_least: index.unwrap_or(0),
+            wants_private: true,
             ..Default::default()
         };
         Ok(self

@@ -39,8 +39,12 @@ pub(super) async fn serve(
     }
     let (after, limit) = (&request.after, request.limit as usize);
     Ok(group.with_state(|state| {
-        let found = match (&request.user, &request.filter) {
+        let mut found = match (&request.user, &request.filter) {
             (Some(user), Some(filter)) => Vec::from_iter(state.memberships().get(user, filter)),
+            (Some(user), None) if !request.only_filters.is_empty() => {
+                let filters = request.only_filters.iter();
+                Vec::from_iter(filters.filter_map(|it| state.memberships().get(user, it)))
+            }
             (Some(user), None) => state.memberships().of_user(user, after, limit),
             (None, Some(filter)) => state.memberships().of_filter(filter, after, limit),
             (None, None) => match &request.after_user {
@@ -48,6 +52,10 @@ pub(super) async fn serve(
                 None => Vec::new(),
             },
         };
+        for texts in found.iter_mut().map(|it| &mut it.texts) {
+            texts.data.take_if(|_| !request.wants_data);
+            texts.private.take_if(|_| !request.wants_private);
+        }
         let chat = request.filter.as_ref().filter(|_| request.user.is_none());
         let partitions = chat.and_then(|it| state.memberships().member_partitions(it));
         let erased = request

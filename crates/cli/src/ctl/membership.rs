@@ -4,7 +4,7 @@ use anyhow::bail;
 use clap::{ArgGroup, Args, Subcommand};
 use magpie_admin::api::chats::{self, Chat};
 use magpie_admin::api::memberships::{
-    HistoryAccess, MEMBERSHIPS_MAX, MembersParams, Membership, MembershipReport, Options,
+    Condition, HistoryAccess, MEMBERSHIPS_MAX, MembersParams, Membership, MembershipReport, Options,
 };
 use magpie_admin::api::page::Page;
 use magpie_admin_client::{Answer, NodeHttp};
@@ -32,15 +32,43 @@ enum Command {
         /// Also let the user publish to the group's topics
         #[arg(long)]
         publish: bool,
-        /// QoS of the subscription
-        #[arg(short, long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=2))]
-        qos: u8,
-        /// How much history the user may read
-        #[arg(long, default_value = "joined", value_parser = ["joined", "all", "none"])]
-        history: String,
+        /// Do not let the user publish; this is the default unless --if is present
+        #[arg(long, conflicts_with = "publish")]
+        no_publish: bool,
+        /// QoS of the subscription [default: 1]
+        #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u8).range(0..=2))]
+        qos: Option<u8>,
+        /// How much history the user may read [default: joined]
+        #[arg(long, value_parser = ["joined", "all", "none"])]
+        history: Option<String>,
         /// Show the user's read marker to other members with this option, and let the user read theirs
         #[arg(long)]
         receipts: bool,
+        /// Do not show receipts; this is the default unless --if is present
+        #[arg(long, conflicts_with = "receipts")]
+        no_receipts: bool,
+        /// Store this text of up to 512 bytes, which appears in the user's chat list
+        #[arg(long, value_name = "TEXT")]
+        data: Option<String>,
+        /// Remove that text; without either flag, it stays as it is
+        #[arg(long, conflicts_with = "data")]
+        no_data: bool,
+        /// Apply the change only if the membership is absent, or present; present keeps the options that are not given
+        #[arg(long = "if", value_name = "STATE", value_parser = ["absent", "present"])]
+        condition: Option<String>,
+    },
+    /// Set or remove the private text that a user keeps on a chat
+    Private {
+        /// User name
+        user: String,
+        /// Topic of the chat
+        topic: String,
+        /// The text, of up to 512 bytes
+        #[arg(required_unless_present = "clear")]
+        text: Option<String>,
+        /// Remove the text
+        #[arg(long, conflicts_with = "text")]
+        clear: bool,
     },
     /// List the chats of a user with their unread counts, the latest activity first
     Chats {
@@ -85,24 +113,53 @@ impl MembershipArgs {
                 user,
                 filter,
                 publish,
+                no_publish,
                 qos,
                 history,
                 receipts,
+                no_receipts,
+                data,
+                no_data,
+                condition,
             } => {
+                // A node of an earlier release refuses the fields that it does not know.
                 let options = Options {
-                    publish: Some(*publish),
-                    qos: Some(*qos),
-                    history: serde_json::from_value(history.as_str().into())?,
-                    // A node of an earlier release does not know the field.
-                    receipts: receipts.then_some(true),
+                    publish: (*publish || *no_publish).then_some(*publish),
+                    qos: *qos,
+                    history: serde_json::from_value(history.as_deref().into())?,
+                    receipts: (*receipts || *no_receipts).then_some(*receipts),
+                    data: (data.is_some() || *no_data).then(|| data.clone()),
+                    condition: serde_json::from_value(condition.as_deref().into())?,
+                };
+                let verbs = match options.condition {
+                    Some(Condition::Present) => [
+                        "now has these options in",
+                        "already had these options, or is no member, in",
+                    ],
+                    _ => ["is now a member of", "was already a member of"],
                 };
                 let response = node.add_membership(user, filter, &options).send()?;
-                print(
-                    response,
-                    json,
-                    [user, filter],
-                    ["is now a member of", "was already a member of"],
-                )
+                print(response, json, [user, filter], verbs)
+            }
+            Command::Private {
+                user, topic, text, ..
+            } => {
+                let change = chats::MarkerChange {
+                    private: Some(text.clone()),
+                    ..chats::MarkerChange::default()
+                };
+                let response = node.mark_chat(user, topic, &change).send()?;
+                if json {
+                    println!("{response}");
+                } else {
+                    let verb = if text.is_some() { "set" } else { "removed" };
+                    println!(
+                        "{verb} the private text of {} in {}",
+                        escape(user),
+                        escape(topic)
+                    );
+                }
+                Ok(())
             }
             Command::Chats { user, limit, after } => {
                 let request = |page: Page<MEMBERSHIPS_MAX>| {

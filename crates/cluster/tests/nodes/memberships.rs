@@ -21,7 +21,7 @@ async fn a_stuck_connection_delays_only_the_changes_of_its_own_user() {
                 receipts: false,
             }),
         };
-        memberships.change(&[change], PATIENCE).await
+        memberships.change(&[change.into()], PATIENCE).await
     };
     let other = async {
         let stuck = Text::from_static(STUCK_USER);

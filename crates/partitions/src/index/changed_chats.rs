@@ -47,6 +47,7 @@ fn changed_chat(record: Record) -> Option<u32> {
     let chat = match *record {
         TopicMembershipRecord::Mark { chat, .. } => chat,
         TopicMembershipRecord::Change { change, .. } => change.filter,
+        TopicMembershipRecord::Request { request, .. } => request.change.filter,
         _ => return None,
     };
     Some(FilterHash::of(chat.as_str()).0)

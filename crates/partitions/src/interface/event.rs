@@ -28,6 +28,8 @@ pub struct Mark {
     pub read: Option<Position>,
     /// The end of the mute, in Unix milliseconds.
     pub muted_until_ms: Option<u64>,
+    /// In a notice: whether the user's private text has changed.
+    pub is_updated: bool,
 }
 
 /// Something that a member has done in a chat, for the connections that watch it.

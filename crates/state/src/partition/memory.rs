@@ -167,6 +167,10 @@ impl PartitionState {
             }
             Record::TopicMembership(record) => match &**record {
                 TopicMembershipRecord::Change { change, .. } => Some(change.user.as_str()),
+                TopicMembershipRecord::Request { request, .. } => {
+                    Some(request.change.user.as_str())
+                }
+                TopicMembershipRecord::Private { user, .. } => Some(user.as_str()),
                 TopicMembershipRecord::Synchronize { client, .. } => {
                     SessionMemory(&self.sessions).owner_of(client)
                 }

@@ -8,7 +8,7 @@ use super::{
     Basis, Binding, CloseKind, Condition, ConnectionRecord, Erasure, Inflight, PublishHead, Reach, Record, ReplayChange, ReplayCursor,
     ReplayRecord, ScheduleRecord, SessionProgress, StoredSubscription, StoredWill,
 };
-use crate::{DirectoryRecord, MembershipOptions, ReplayTerms, TopicMembershipRecord as Membership, Version};
+use crate::{DirectoryRecord, MembershipOptions, MembershipRequest, ReplayTerms, TopicMembershipRecord as Membership, Version};
 
 impl Record {
     /// The oldest data format that has this record. Applying it raises the partition to that format, so a released result must never change.
@@ -75,6 +75,8 @@ impl Record {
                 Membership::ErasedChats { user: _, chats: _, is_pending: _ } => Version::ERASURE_NOTICES,
                 Membership::Mark { user: _, chat: _, read: _, muted_until_ms: _ } => Version::CHATS,
                 Membership::Clear { user: _, chat: _, upto: _ } => Version::CLEARED_CHATS,
+                Membership::Request { request: MembershipRequest { change: _, condition: _, data: _ }, start: _, based_on: _, limits: _, registered: _ }
+                | Membership::Private { user: _, chat: _, text: _ } => Version::MEMBERSHIP_TEXTS,
                 Membership::Synchronize { client: _, epoch: _, revision: _, memberships: _, covered: _, since: _ } => Version::MEMBERSHIPS,
                 Membership::Started { client: _, epoch: _, revision: _, subscriptions } => Version::newest_of(subscriptions, of_subscription).max(Version::MEMBERSHIPS),
             },

@@ -222,6 +222,10 @@ impl Version {
     pub const NEWEST: Self = Self(8);
     /// A node that keeps crashing is set aside, and stays so when it restarts.
     pub const CRASH_LOOPS: Self = Self(8);
+    /// A membership has the texts `data` and `private`, and its changes can have a condition.
+    pub const MEMBERSHIP_TEXTS: Self = Self(8);
+    /// The cursor of a chat list has a digest of the order of the chats that follow it.
+    pub const CHAT_ORDER_DIGESTS: Self = Self(8);
     /// Partitions publish an event for each connection that has ended.
     pub const CONNECTION_EVENTS: Self = Self(8);
     /// The route of a share group says whether the group keeps each topic on one member.

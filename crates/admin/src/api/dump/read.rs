@@ -1,7 +1,7 @@
 //! One step of a dump: a bounded read of one part, which sees every change that was acknowledged
 //! before it.
 
-use magpie_cluster::{Cluster, Error, HistorySelection};
+use magpie_cluster::{Cluster, Error, HistorySelection, WantedTexts};
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_state::{PartitionId, Position};
 
@@ -80,10 +80,13 @@ async fn memberships(
                 .await?
         }
         Subject::Topic(topic) => {
-            all.of_filter(&topic.clone().into(), last_user, limit)
+            all.of_filter(&topic.clone().into(), last_user, limit, WantedTexts::Both)
                 .await?
         }
-        Subject::User(user) => all.of_user(user, last_filter, limit).await?.1,
+        Subject::User(user) => {
+            let page = all.of_user_at(user, last_filter, limit, None, WantedTexts::Both);
+            page.await?.1
+        }
     };
     let lines = found.iter().map(|it| Line::of_membership(cluster, it));
     Ok(Step {

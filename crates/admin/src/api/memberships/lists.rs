@@ -1,12 +1,14 @@
 //! The groups of a user and the members of a group, page by page.
 
-use axum::Json;
 use axum::extract::State;
-use magpie_cluster::Cluster;
+use axum::{Extension, Json};
+use magpie_access::Scope;
+use magpie_cluster::{Cluster, WantedTexts};
 use magpie_state::TopicMembership;
 use serde::{Deserialize, Serialize};
 
 use super::{MEMBERSHIPS_MAX, Membership, group_filter, user_name};
+use crate::access::Identity;
 use crate::api::page::{self, Page};
 use crate::error::ApiError;
 use crate::extract::{Path, Query};
@@ -36,6 +38,7 @@ pub struct MembersParams {
 
 pub(super) async fn of_user(
     State(state): State<SharedState>,
+    Extension(identity): Extension<Identity>,
     Path(name): Path<String>,
     Query(page): Query<Page<MEMBERSHIPS_MAX>>,
 ) -> Result<Json<MembershipList>, ApiError> {
@@ -47,7 +50,7 @@ pub(super) async fn of_user(
     let after = page.after.unwrap_or_default();
     let (_, found) = cluster
         .memberships
-        .of_user(&user, &after, limit as u32 + 1)
+        .of_user_at(&user, &after, limit as u32 + 1, None, texts_for(&identity))
         .await?;
     Ok(Json(MembershipList::new(cluster, &found, limit, |it| {
         &it.filter
@@ -56,6 +59,7 @@ pub(super) async fn of_user(
 
 pub(super) async fn of_filter(
     State(state): State<SharedState>,
+    Extension(identity): Extension<Identity>,
     Query(params): Query<MembersParams>,
 ) -> Result<Json<MembershipList>, ApiError> {
     let (cluster, filter) = (state.formed_cluster()?, group_filter(&params.filter)?);
@@ -65,11 +69,18 @@ pub(super) async fn of_filter(
     );
     let found = cluster
         .memberships
-        .of_filter(&filter, &after, limit as u32 + 1)
+        .of_filter(&filter, &after, limit as u32 + 1, texts_for(&identity))
         .await?;
     Ok(Json(MembershipList::new(cluster, &found, limit, |it| {
         &it.user
     })))
+}
+
+fn texts_for(identity: &Identity) -> WantedTexts {
+    match identity.scope() {
+        Scope::Backend | Scope::Admin => WantedTexts::Both,
+        Scope::Read | Scope::Publish | Scope::Backup => WantedTexts::None,
+    }
 }
 
 impl MembershipList {

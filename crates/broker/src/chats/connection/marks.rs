@@ -27,8 +27,8 @@ pub(crate) struct Marks {
     paused_until: Option<Instant>,
     open: VecDeque<(OpenMark, oneshot::Receiver<Result<Marked, Failure>>)>,
     done: u64,
-    /// Resolves when the latest change of a mute is done. Unlike read markers, mutes depend on their order.
-    last_mute: Option<oneshot::Receiver<()>>,
+    /// Resolves when the latest mark is done that [depends on its order](MarkRequest::is_ordered).
+    last_ordered: Option<oneshot::Receiver<()>>,
     /// While this exists, the marks at QoS 0 may wait for those of other connections.
     patience: Option<watch::Sender<()>>,
 }
@@ -47,7 +47,7 @@ impl Marks {
             paused_until: None,
             open: VecDeque::new(),
             done: 0,
-            last_mute: None,
+            last_ordered: None,
             patience: None,
         }
     }
@@ -79,9 +79,7 @@ impl Marks {
         }
         let (chats, (reply_to, result)) = (Arc::clone(&client.node.chats), oneshot::channel());
         let (ending, ended) = oneshot::channel();
-        let previous = mark
-            .muted_until_ms
-            .and_then(|_| self.last_mute.replace(ended));
+        let previous = mark.is_ordered().then(|| self.last_ordered.replace(ended));
         let open = OpenMark {
             ticket,
             reply,
@@ -90,7 +88,7 @@ impl Marks {
         self.open.push_back((open, result));
         let authorized = chats.authorize_mark(client.permissions, &chat);
         task::spawn(async move {
-            if let Some(previous) = previous {
+            if let Some(previous) = previous.flatten() {
                 let _ = previous.await;
             }
             let marked = match authorized {

@@ -185,8 +185,9 @@ impl Memberships<'_> {
         (new.options.qos > QoS::AtMostOnce).then_some(new)
     }
 
-    /// Tells a listening client of the chats that its user has joined and left. Another part of history counts as a join, because a
-    /// device must then fetch its copy again.
+    /// Tells a listening client of the chats that its user has joined and left, and of those whose
+    /// rows have changed. Another part of history counts as a join, because a device must then
+    /// fetch its copy again.
     fn send_notices(&mut self, before: Option<&UserMemberships>, now: &UserMemberships) {
         if !self.session.listens_to_chats() {
             return;
@@ -196,10 +197,15 @@ impl Memberships<'_> {
             now.subscriptions(),
         );
         let left = earlier.filter(|(filter, _)| now.qos_of(filter).is_none());
-        let joined = current.filter(|(filter, _)| {
-            before.and_then(|it| it.history_of(filter.as_str())) != now.history_of(filter.as_str())
+        let changed = current.filter_map(|(filter, _)| {
+            let chat = filter.as_str();
+            if before.and_then(|it| it.history_of(chat)) != now.history_of(chat) {
+                return Some((filter, "joined"));
+            }
+            let is_updated = before?.row_fields_of(chat) != now.row_fields_of(chat);
+            is_updated.then_some((filter, "updated"))
         });
-        let events = (left.map(|it| (it.0, "left"))).chain(joined.map(|it| (it.0, "joined")));
+        let events = left.map(|it| (it.0, "left")).chain(changed);
         for (filter, event) in events {
             // A leave may overtake the disconnect that a new deny rule causes. The client then
             // still has the chat, and only this notice makes it drop its copy.
@@ -215,7 +221,7 @@ impl Memberships<'_> {
         }
     }
 
-    /// Passes on a `read` or `muted` notice, unless a rule denies its chat.
+    /// Passes on a `read`, `muted` or `updated` notice, unless a rule denies its chat.
     pub(crate) fn send_marker_notice(&mut self, notice: &Message) {
         let chat = chat_topic(notice.topic.as_str());
         if chat.is_some_and(|it| self.permissions.may_know_of(&self.node.access, it)) {

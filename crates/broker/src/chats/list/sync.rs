@@ -2,8 +2,10 @@
 //!
 //! ```text
 //! sync   = base64url(number* checksum)      the numbers in LEB128; the checksum also covers the user and the cluster's mark
-//! cursor = [("p" | "w") sync "~"] time ":" topic      for a partial or a whole list
+//! cursor = [("p" | "w") sync "~" [order "."]] time ":" topic      for a partial or a whole list
 //! ```
+//!
+//! `order` is the [digest](super::order) of the chats that follow, in hexadecimal.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,7 +18,8 @@ use magpie_codec::TopicName;
 use magpie_state::{ClusterId, HistoryRule, PartitionId, TopicMembership};
 use prost::encoding::{decode_varint, encode_varint};
 
-use super::own_windows;
+use super::Permit;
+use super::permit::own_windows;
 use crate::delivery::history::Failure;
 
 /// The state of a user's chats that a list has shown.
@@ -49,6 +52,8 @@ pub(super) struct Cursor<'a> {
     /// The point of the first page, and whether the list has only the changed chats.
     pub(super) first: Option<(SyncPoint, bool)>,
     pub(super) rank: (Reverse<u64>, &'a str),
+    /// The digest of the chats that follow.
+    pub(super) order: Option<u32>,
 }
 
 impl Digests {
@@ -60,21 +65,24 @@ impl Digests {
         }
     }
 
-    /// Adds the next chat, and returns its `scope`. It has no `windows` if it is hidden.
+    /// Adds the next chat, and returns its `scope`. It has no `permit` if it is hidden.
     pub(super) fn add(
         &mut self,
         topic: &TopicName,
         membership: &TopicMembership,
-        windows: Option<&[HistoryWindow]>,
+        permit: Option<&Permit>,
     ) -> String {
+        let windows = permit.map(|it| &it.windows[..]);
+        let is_silenced = permit.is_some_and(|it| it.is_silenced);
         let name = topic.as_str().as_bytes();
         self.chats.update(name);
         self.chats.update(&membership.joined().0.to_le_bytes());
         let (own, all) = (own_windows(membership), windows.unwrap_or_default());
         let has_own = own.iter().all(|it| all.contains(it));
         let further = all.iter().filter(|it| !own.contains(it));
-        let difference = (windows != Some(&own))
-            .then(|| digest([windows.is_some().into(), has_own.into()], further));
+        let facts = [windows.is_some().into(), has_own.into()];
+        let facts = facts.into_iter().chain(is_silenced.then_some(1));
+        let difference = (windows != Some(&own) || is_silenced).then(|| digest(facts, further));
         self.differences.push((crc32fast::hash(name), difference));
         let oldest_rule = self.rules.iter().find(|it| it.filter.matches(topic));
         let rule = oldest_rule.map_or(0, |it| it.id);
@@ -182,6 +190,14 @@ impl<'a> Cursor<'a> {
         format!("{}{sync}~", if is_partial { 'p' } else { 'w' })
     }
 
+    pub(super) fn encode(prefix: &str, order: Option<u32>, rank: (Reverse<u64>, &str)) -> String {
+        let (Reverse(time_ms), topic) = rank;
+        match order {
+            Some(order) => format!("{prefix}{order:x}.{time_ms}:{topic}"),
+            None => format!("{prefix}{time_ms}:{topic}"),
+        }
+    }
+
     pub(super) fn parse(text: &'a str, owner: &str) -> Result<Self, Failure> {
         let parse = || {
             let (head, topic) = text.split_once(':')?;
@@ -195,8 +211,12 @@ impl<'a> Cursor<'a> {
                 ),
                 None => (None, head),
             };
+            let (order, time_ms) = match time_ms.split_once('.') {
+                Some((order, time_ms)) => (Some(u32::from_str_radix(order, 16).ok()?), time_ms),
+                None => (None, time_ms),
+            };
             let rank = (Reverse(time_ms.parse().ok()?), topic);
-            Some(Self { first, rank })
+            Some(Self { first, rank, order })
         };
         parse().ok_or_else(|| Failure::invalid("after", "must be the next of the previous page"))
     }

@@ -125,7 +125,7 @@ async fn a_membership_grants_history_from_the_join_or_all_or_none() {
         };
         node.cluster
             .memberships
-            .change(&[change], Duration::from_secs(60))
+            .change(&[change.into()], Duration::from_secs(60))
             .await
             .unwrap();
     };

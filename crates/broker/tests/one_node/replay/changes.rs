@@ -76,7 +76,7 @@ async fn set_membership(node: &TestNode, filter: &str, history: VisibleHistory) 
             receipts: false,
         }),
     };
-    let changes = [change];
+    let changes = [change.into()];
     let changed = node
         .cluster
         .memberships

@@ -88,6 +88,7 @@ const EXPECTED: [(&str, &[&str]); 8] = [
             "DELETE /delayed/{id}",
             "GET /users/{name}/chats",
             "PUT /users/{name}/chats/{topic}",
+            "POST /unread",
             "PUT /users/{name}/memberships/{filter}",
             "DELETE /users/{name}/memberships/{filter}",
             "POST /memberships",

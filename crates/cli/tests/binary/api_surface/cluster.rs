@@ -147,7 +147,8 @@ impl Survey {
         self.ctl("sink add", &sink);
         self.ctl("sink pause", &["out"]);
         self.ctl("history set", &["chat/#", "--for", "1d"]);
-        self.ctl("membership add", &["ann", "chat/a"]);
+        self.ctl("membership add", &["ann", "chat/a", "--data", "d"]);
+        self.ctl("membership private", &["ann", "chat/a", "p"]);
         self.ctl("api-key add", &["reader", "--scope", "read"]);
         self.node(1).prints("pub -V 5 -q 1 -t chat/a -m x");
         self.ctl("history show", &["chat/a"]);

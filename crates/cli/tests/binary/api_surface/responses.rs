@@ -251,15 +251,17 @@ fn history_pages(api: &mut Api) {
     );
     api.call(
         "PUT /users/ann/memberships/paged",
-        &json!({ "history": "all", "receipts": true }),
+        &json!({ "history": "all", "receipts": true, "data": "d", "if": "absent" }),
         200,
     );
     api.call(
         "PUT /users/ann/chats/paged",
-        &json!({ "read": id, "muted_until_ms": 1_u64 << 50 }),
+        &json!({ "read": id, "muted_until_ms": 1_u64 << 50, "private": "p" }),
         200,
     );
     api.list("GET /users/ann/chats", "chats");
+    api.list("GET /memberships?filter=paged", "memberships");
+    api.call("POST /unread", &json!({ "users": ["ann"] }), 200);
     api.call("DELETE /users/ann/memberships/paged", &NO_BODY, 200);
     api.list("GET /history-rules", "rules");
     api.delete("/history-rules/paged", 204);

@@ -42,6 +42,8 @@ impl Requirement {
     pub const LIVE_CHATS: Self = Self::new(Version::LIVE_CHATS, None, "since, watch and typing need data format {}: run `magpie ctl upgrade` once all nodes have this release");
     /// The requirement of clearing a chat.
     pub const CLEARED_CHATS: Self = Self::new(Version::CLEARED_CHATS, None, "clearing a chat needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    /// The requirement of the texts of a membership, and of conditional changes.
+    pub const MEMBERSHIP_TEXTS: Self = Self::new(Version::MEMBERSHIP_TEXTS, None, "the fields data, private and if need data format {}: run `magpie ctl upgrade` once all nodes have this release");
     /// The requirement of any change to the cluster-wide settings.
     pub const SHARED_SETTINGS: Self = Self::new(Version::SHARED_SETTINGS, None, "changing a setting at run time needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const ERASURE_NOTICES: Self =

@@ -10,6 +10,7 @@ mod erased_chats;
 mod markers;
 mod member_partitions;
 mod page;
+mod private;
 mod session_partitions;
 mod shards;
 mod users;
@@ -33,8 +34,9 @@ use crate::partition::split::Children;
 use crate::partition::{Changed, Outbox, PartitionLimits, PartitionState, Sessions, table};
 use crate::wire::{finish, read_position};
 use crate::{
-    DecodeError, Marker, MembershipChange, MembershipLimits, MembershipOptions, MembershipStart,
-    NodeIncarnation, Position, Record, Row, TopicMembership, TopicMembershipRecord, Version,
+    DecodeError, Marker, MembershipChange, MembershipLimits, MembershipOptions, MembershipRequest,
+    MembershipStart, MembershipTexts, NodeIncarnation, Position, Record, Row, TextChange,
+    TopicMembership, TopicMembershipRecord, Version,
 };
 
 /// The most unconfirmed users. Further changes must be retried. All replicas must use the same value.
@@ -65,6 +67,7 @@ struct Unconfirmed {
 
 /// Why a change was not applied.
 enum Rejection {
+    NoMember,
     UserLimit,
     PartitionLimit,
     MemoryFull,
@@ -112,20 +115,29 @@ impl MembershipHandler<'_> {
                 based_on,
                 limits,
                 registered,
-            } => match self.change_membership(
-                position,
-                change,
+            } => {
+                let indexes = (based_on, registered);
+                let limits = (limits, headroom);
+                let result =
+                    self.change_membership(position, change.into(), start, indexes, limits);
+                report(result, ordinal, outcome);
+            }
+            TopicMembershipRecord::Request {
+                request,
                 start,
-                (based_on, registered),
-                (limits, headroom),
-            ) {
-                Ok(true) => {}
-                Ok(false) => outcome.duplicates.push(ordinal),
-                Err(Rejection::UserLimit) => outcome.refused.push(ordinal),
-                Err(Rejection::PartitionLimit) => outcome.full.push(ordinal),
-                Err(Rejection::MemoryFull) => outcome.rejected.push(memory_full),
-                Err(Rejection::Retry) => outcome.conflicting.push(ordinal),
-            },
+                based_on,
+                limits,
+                registered,
+            } => {
+                let indexes = (based_on, registered);
+                let limits = (limits, headroom);
+                let result = self.change_membership(position, request, start, indexes, limits);
+                report(result, ordinal, outcome);
+            }
+            TopicMembershipRecord::Private { user, chat, text } => {
+                let result = self.set_private(position, (&user, chat.as_str()), text, headroom);
+                report(result, ordinal, outcome);
+            }
             TopicMembershipRecord::Changed {
                 change,
                 start,
@@ -199,12 +211,16 @@ impl MembershipHandler<'_> {
     fn change_membership(
         &mut self,
         revision: Position,
-        change: MembershipChange,
+        request: MembershipRequest,
         start: MembershipStart,
         (based_on, registered): (u64, Option<u64>),
         limits: (MembershipLimits, Headroom),
     ) -> Result<bool, Rejection> {
         let table = &self.table;
+        let known = table.users.get(&request.change.user);
+        let current = known.and_then(|it| it.get(request.change.filter.as_str()));
+        let is_addition = request.change.options.is_some();
+        let (change, data) = request.resolve(current.map(|it| it.terms().options));
         // This record may be left from a request that timed out, and must not undo a later change, confirmed or not. If its caller is still
         // waiting, it proposes the change again. The records of one entry come from one node, in order.
         let unconfirmed = table.unconfirmed.get(&change.user).map(|it| it.overtaking);
@@ -219,7 +235,9 @@ impl MembershipHandler<'_> {
         }
         let (user, filter) = (change.user.as_str(), change.filter.as_str());
         let result = match change.options {
-            Some(options) => self.set_membership(revision, user, filter, options, &start, limits),
+            Some(options) => {
+                self.set_membership(revision, user, filter, (options, data), &start, limits)
+            }
             None => Ok(self.table.users.remove(user, filter, self.changed)),
         };
         let mut needs_confirmation = result.is_ok();
@@ -227,8 +245,8 @@ impl MembershipHandler<'_> {
             match (change.options, &result) {
                 (Some(_), Ok(_)) if registered.is_some_and(|it| self.is_still_registered(it)) => {}
                 (Some(_), Ok(_)) => self.send_member(filter),
-                (None, Ok(false)) => {}
-                // A join that is refused has left its entry too.
+                (None, Ok(false)) if !is_addition => {}
+                // A join that is refused, or whose condition fails, has left its entry too.
                 _ => needs_confirmation |= self.send_absence(filter, revision),
             }
         }
@@ -267,15 +285,16 @@ impl MembershipHandler<'_> {
         at: Position,
         user: &str,
         filter: &str,
-        options: MembershipOptions,
+        (options, data): (MembershipOptions, TextChange),
         start: &MembershipStart,
         (limits, headroom): (MembershipLimits, Headroom),
     ) -> Result<bool, Rejection> {
         let users = &self.table.users;
         let known = users.get(user);
         let count = known.map_or(0, |it| u64::from(it.count));
-        let terms = match known.and_then(|it| it.get(filter)).map(|it| it.terms()) {
-            Some(terms) if terms.options == options => return Ok(false),
+        let before = known.and_then(|it| it.get(filter)).map(|it| it.terms());
+        let mut terms = match before.clone() {
+            Some(terms) if terms.options == options => terms,
             Some(mut terms) => {
                 if self.version >= Version::PRIVATE_MARKERS {
                     let receipt = terms.marker.receipt(terms.options);
@@ -291,15 +310,20 @@ impl MembershipHandler<'_> {
             None if users.count() as u64 >= limits.partition_max => {
                 return Err(Rejection::PartitionLimit);
             }
-            None if !headroom.admits(users.growth(user, filter, start.since.len())) => {
-                return Err(Rejection::MemoryFull);
-            }
             None => Terms {
                 options,
                 start: start.clone(),
                 marker: Marker::default(),
+                texts: MembershipTexts::default(),
             },
         };
+        data.apply_to(&mut terms.texts.data);
+        if before.as_ref() == Some(&terms) {
+            return Ok(false);
+        }
+        if !headroom.admits(users.growth(user, filter, &terms)) {
+            return Err(Rejection::MemoryFull);
+        }
         self.put_membership(at, user, filter, terms);
         Ok(true)
     }
@@ -437,6 +461,7 @@ impl TopicMemberships {
                     options: it.options,
                     start: MembershipStart { since, ..it.start },
                     marker: it.marker,
+                    texts: it.texts,
                 };
                 let child = &mut children.of(&name).topic_memberships;
                 child
@@ -581,6 +606,19 @@ impl TopicMemberships {
             self.unconfirmed.insert(user.compact(), revisions);
         }
         finish(&value, "membership revision")
+    }
+}
+
+/// Lists a record in the outcome, unless it has changed a membership.
+fn report(result: Result<bool, Rejection>, ordinal: u32, outcome: &mut Outcome) {
+    let memory_full = (ordinal, answer::Rejection::MemoryFull);
+    match result {
+        Ok(true) => {}
+        Ok(false) => outcome.duplicates.push(ordinal),
+        Err(Rejection::NoMember | Rejection::UserLimit) => outcome.refused.push(ordinal),
+        Err(Rejection::PartitionLimit) => outcome.full.push(ordinal),
+        Err(Rejection::MemoryFull) => outcome.rejected.push(memory_full),
+        Err(Rejection::Retry) => outcome.conflicting.push(ordinal),
     }
 }
 

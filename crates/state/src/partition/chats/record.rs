@@ -4,11 +4,15 @@
 //! share group ([`JoinId`](crate::JoinId)) and to the members of the cluster.
 
 mod directory;
+mod request;
+mod texts;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{QoS, Text, TopicFilter, TopicName};
 
 pub use self::directory::{DirectoryRecord, FilterHash, UserDigest};
+pub use self::request::{KeptOptions, MembershipCondition, MembershipRequest};
+pub use self::texts::{MembershipTexts, OpaqueText, TextChange};
 use crate::wire::{
     Decoded, Wire, layout, put_list, put_some, read, read_flags, read_if, read_position, read_u8,
     read_u64, read_whole,
@@ -31,6 +35,8 @@ pub struct TopicMembership {
     pub start: MembershipStart,
     /// A change of the options keeps this too.
     pub marker: Marker,
+    /// Since data format 8. A read from another node has only the texts that it asks for.
+    pub texts: MembershipTexts,
 }
 
 /// A user's read position and mute in a chat. A chat is a membership without a wildcard. Since data format 5.
@@ -40,7 +46,8 @@ pub struct Marker {
     pub read: Position,
     /// The end of the mute, in Unix milliseconds.
     pub muted_until_ms: u64,
-    /// The log index of the last change of the marker, the mute or the options, or of the join; 0 if that was before data format 6.
+    /// The log index of the last change of the marker, the mute, the options or a text, or of
+    /// the join; 0 if that was before data format 6.
     pub changed_at: u64,
     /// The [receipt](TopicMembership::receipt), if it is not the one that the option `receipts`
     /// implies. It takes space only after that option has changed. Since data format 7.
@@ -204,6 +211,31 @@ pub enum TopicMembershipRecord {
         /// The last position to hide.
         upto: Position,
     },
+    /// A [`Change`](Self::Change) with a condition or data, and with the same outcomes. It is among
+    /// the `duplicates` if its condition fails. Since data format 8.
+    Request {
+        /// The request.
+        request: MembershipRequest,
+        /// As in a `Change`.
+        start: MembershipStart,
+        /// As in a `Change`.
+        based_on: u64,
+        /// As in a `Change`.
+        limits: MembershipLimits,
+        /// As in a `Change`.
+        registered: Option<u64>,
+    },
+    /// Changes [`MembershipTexts::private`], in the partition of the user name. The record is
+    /// `refused` without the membership, among the `duplicates` if it changes nothing, and
+    /// `rejected` at the ceiling of memory. Since data format 8.
+    Private {
+        /// The user name.
+        user: Text,
+        /// The membership's filter.
+        chat: TopicFilter,
+        /// The change.
+        text: TextChange,
+    },
 }
 
 layout! { struct MembershipChange { user, filter, options } }
@@ -218,6 +250,8 @@ layout! {
         7 => Directory(record),
         8 => ErasedChats { user, chats, is_pending },
         9 => Clear { user, chat, upto },
+        10 => Request { request, start, based_on, limits, registered },
+        11 => Private { user, chat, text },
     }
     except { Change }
 }
@@ -236,6 +270,10 @@ const HAS_CHANGE: u8 = 8;
 const HAS_RECEIPT: u8 = 16;
 /// The cleared position follows.
 const HAS_CLEARED: u8 = 32;
+/// The text `data` follows.
+const HAS_DATA: u8 = 64;
+/// The text `private` follows.
+const HAS_PRIVATE: u8 = 128;
 
 impl Wire for TopicMembershipRecord {
     fn put(&self, out: &mut impl BufMut) {
@@ -276,18 +314,19 @@ impl Wire for TopicMembership {
     fn put(&self, out: &mut impl BufMut) {
         self.user.put(out);
         self.filter.put(out);
-        put_terms(out, self.options, &self.start, self.marker);
+        put_terms(out, self.options, &self.start, self.marker, &self.texts);
     }
 
     fn read(buf: &mut Bytes, what: &'static str) -> Decoded<Self> {
         let (user, filter) = read(buf, what)?;
-        let (options, start, marker) = read_terms(buf)?;
+        let (options, start, marker, texts) = read_terms(buf)?;
         Ok(Self {
             user,
             filter,
             options,
             start,
             marker,
+            texts,
         })
     }
 }
@@ -404,6 +443,7 @@ pub(crate) fn put_terms(
     options: MembershipOptions,
     start: &MembershipStart,
     marker: Marker,
+    texts: &MembershipTexts,
 ) {
     let has_marker = marker.read > Position::START || marker.muted_until_ms > 0;
     let has_change = marker.changed_at > 0;
@@ -411,7 +451,9 @@ pub(crate) fn put_terms(
         (u8::from(has_marker) * HAS_MARKER)
             | (u8::from(has_change) * HAS_CHANGE)
             | (u8::from(marker.stored_receipt.is_some()) * HAS_RECEIPT)
-            | (u8::from(marker.cleared_upto().is_some()) * HAS_CLEARED),
+            | (u8::from(marker.cleared_upto().is_some()) * HAS_CLEARED)
+            | (u8::from(texts.data.is_some()) * HAS_DATA)
+            | (u8::from(texts.private.is_some()) * HAS_PRIVATE),
         out,
     );
     start.put(out);
@@ -424,13 +466,14 @@ pub(crate) fn put_terms(
     }
     put_some(out, marker.stored_receipt.as_ref());
     put_some(out, marker.cleared_upto().as_ref());
+    texts.iter().for_each(|it| it.put(out));
 }
 
 pub(crate) fn read_terms(
     buf: &mut Bytes,
-) -> Result<(MembershipOptions, MembershipStart, Marker), DecodeError> {
-    let (options, flags) =
-        MembershipOptions::decode(buf, HAS_MARKER | HAS_CHANGE | HAS_RECEIPT | HAS_CLEARED)?;
+) -> Result<(MembershipOptions, MembershipStart, Marker, MembershipTexts), DecodeError> {
+    let known = HAS_MARKER | HAS_CHANGE | HAS_RECEIPT | HAS_CLEARED | HAS_DATA | HAS_PRIVATE;
+    let (options, flags) = MembershipOptions::decode(buf, known)?;
     let (start, mut marker) = (read(buf, "membership start")?, Marker::default());
     if flags & HAS_MARKER != 0 {
         (marker.read, marker.muted_until_ms) = (read_position(buf)?, read_u64(buf, "mute")?);
@@ -442,7 +485,11 @@ pub(crate) fn read_terms(
     if flags & HAS_CLEARED != 0 {
         marker.cleared = read_position(buf)?;
     }
-    Ok((options, start, marker))
+    let texts = MembershipTexts {
+        data: read_if(flags & HAS_DATA != 0, buf, "data")?,
+        private: read_if(flags & HAS_PRIVATE != 0, buf, "private")?,
+    };
+    Ok((options, start, marker, texts))
 }
 
 impl MembershipOptions {

@@ -442,6 +442,12 @@ fn a_membership_moves_with_its_user_and_its_change_stays_ahead_of_later_ones() {
     };
     old.replicas[0].send(A1, &[Record::TopicMembership(Box::new(change))]);
     let revision = old.replicas[0].state.memberships().revision();
+    let private = TopicMembershipRecord::Private {
+        user: Text::from_static(user),
+        chat: filter("chat/#"),
+        text: crate::TextChange::parse(Some("pinned")).unwrap(),
+    };
+    old.replicas[0].send(A1, &[Record::TopicMembership(Box::new(private))]);
 
     let new = old.split();
     assert_eq!(those(&new, |it| it.state.memberships().count() > 0), [4]);
@@ -451,12 +457,9 @@ fn a_membership_moves_with_its_user_and_its_change_stays_ahead_of_later_ones() {
         [4]
     );
     assert_eq!(new[4].state.memberships().revision(), revision);
-    let start = new[4]
-        .state
-        .memberships()
-        .of_user(user, "", 9)
-        .remove(0)
-        .start;
+    let moved = new[4].state.memberships().of_user(user, "", 9).remove(0);
+    assert_eq!(moved.texts.private.unwrap().as_str(), "pinned");
+    let start = moved.start;
     assert_eq!((start.at_ms, start.since.to_vec()), (5, inherited()));
     assert_eq!(
         new[1].session(phone).unwrap().subscriptions[0].since,

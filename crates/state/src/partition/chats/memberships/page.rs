@@ -3,7 +3,7 @@
 //! ```text
 //! page  = (length filter length terms)+
 //! terms = flags at_ms count (partition position)* read [muted_until_ms] [changed_at] [more]
-//! more  = more_flags [receipt] [cleared]
+//! more  = more_flags [receipt] [cleared] [length data] [length private]
 //! ```
 //!
 //! All numbers but `flags` are in LEB128.
@@ -13,8 +13,8 @@ use std::ops::Range;
 use magpie_codec::{QoS, Text, TopicFilter};
 
 use crate::{
-    DecodeError, Marker, MembershipOptions, MembershipStart, PartitionId, Position, Splice,
-    TopicMembership, VisibleHistory,
+    DecodeError, Marker, MembershipOptions, MembershipStart, MembershipTexts, OpaqueText,
+    PartitionId, Position, Splice, TopicMembership, VisibleHistory,
 };
 
 /// A longer page is split, unless it has only one membership. All replicas must use the same value.
@@ -30,6 +30,9 @@ const HAS_CHANGE: u8 = 1 << 7;
 // The further flags, which are left out if none is set. Since data format 7.
 const HAS_RECEIPT: u64 = 1;
 const HAS_CLEARED: u64 = 2;
+// Since data format 8.
+const HAS_DATA: u64 = 4;
+const HAS_PRIVATE: u64 = 8;
 
 type Start = (PartitionId, Position);
 
@@ -39,6 +42,7 @@ pub(super) struct Terms {
     pub(super) options: MembershipOptions,
     pub(super) start: MembershipStart,
     pub(super) marker: Marker,
+    pub(super) texts: MembershipTexts,
 }
 
 #[derive(Debug, Default)]
@@ -149,12 +153,14 @@ impl<'a> Entry<'a> {
         str::from_utf8(self.filter).expect("it was a topic filter")
     }
 
-    /// The number of partitions in which it has a start position.
-    pub(super) fn partitions(self) -> usize {
+    /// The number of partitions in which it has a start position, and its texts.
+    pub(super) fn extent(self) -> (usize, MembershipTexts) {
         // The count follows the flags and the time.
         let rest = &mut &self.terms[1..];
         let count = take_number(rest).and_then(|_| take_number(rest));
-        count.expect("a page is checked when it is loaded") as usize
+        let extent = count.zip(Terms::decode(self.terms, |_, _| {}));
+        let (count, terms) = extent.expect("a page is checked when it is loaded");
+        (count as usize, terms.texts)
     }
 
     pub(super) fn terms(self) -> Terms {
@@ -166,6 +172,7 @@ impl<'a> Entry<'a> {
             options,
             start,
             marker,
+            texts,
         } = self.terms();
         TopicMembership {
             user,
@@ -173,6 +180,7 @@ impl<'a> Entry<'a> {
             options,
             start,
             marker,
+            texts,
         }
     }
 
@@ -190,6 +198,7 @@ impl Terms {
             options,
             start,
             marker,
+            texts,
         } = self;
         let is_muted = marker.muted_until_ms > 0;
         let mut out = Vec::with_capacity(40);
@@ -215,18 +224,23 @@ impl Terms {
             put_number(&mut out, marker.changed_at);
         }
         let cleared = marker.cleared_upto();
-        let more_flags =
-            marker.stored_receipt.map_or(0, |_| HAS_RECEIPT) | cleared.map_or(0, |_| HAS_CLEARED);
+        let more_flags = marker.stored_receipt.map_or(0, |_| HAS_RECEIPT)
+            | cleared.map_or(0, |_| HAS_CLEARED)
+            | texts.data.as_ref().map_or(0, |_| HAS_DATA)
+            | texts.private.as_ref().map_or(0, |_| HAS_PRIVATE);
         if more_flags != 0 {
             put_number(&mut out, more_flags);
         }
         for position in marker.stored_receipt.into_iter().chain(cleared) {
             put_number(&mut out, position.0);
         }
+        for text in texts.iter() {
+            put_slice(&mut out, text.as_str().as_bytes());
+        }
         out
     }
 
-    /// `add` collects the start positions. A mere check drops them, and so allocates nothing.
+    /// `add` collects the start positions. A mere check drops them, and so allocates only texts.
     fn decode(mut bytes: &[u8], add: impl Fn(&mut Vec<Start>, Start)) -> Option<Self> {
         let rest = &mut bytes;
         let flags = *rest.split_off_first()?;
@@ -256,14 +270,21 @@ impl Terms {
             changed_at: optional(HAS_CHANGE)?,
             ..Marker::default()
         };
+        let mut texts = MembershipTexts::default();
         if !rest.is_empty() {
-            let known = 1..=(HAS_RECEIPT | HAS_CLEARED);
+            let known = 1..=(HAS_RECEIPT | HAS_CLEARED | HAS_DATA | HAS_PRIVATE);
             let more_flags = take_number(rest).filter(|it| known.contains(it))?;
             if more_flags & HAS_RECEIPT != 0 {
                 marker.stored_receipt = Some(Position(take_number(rest)?));
             }
             if more_flags & HAS_CLEARED != 0 {
                 marker.cleared = Position(take_number(rest)?);
+            }
+            if more_flags & HAS_DATA != 0 {
+                texts.data = Some(OpaqueText::from_bytes(take_slice(rest)?)?);
+            }
+            if more_flags & HAS_PRIVATE != 0 {
+                texts.private = Some(OpaqueText::from_bytes(take_slice(rest)?)?);
             }
         }
         let start = MembershipStart {
@@ -274,6 +295,7 @@ impl Terms {
             options,
             start,
             marker,
+            texts,
         })
     }
 }

@@ -19,12 +19,14 @@ use crate::partition::memory::Weight;
 use crate::partition::sorted::Sorted;
 use crate::partition::{Changed, table};
 use crate::wire::{finish, put_text, read_filter, read_text, read_u32};
-use crate::{DecodeError, FilterHash, Row, RowEdit, RowEdits, TopicMembership};
+use crate::{DecodeError, FilterHash, MembershipTexts, Row, RowEdit, RowEdits, TopicMembership};
 
 // The bytes that each part takes besides its name. All replicas must use the same values.
 const USER_BYTES: u64 = 112;
 const MEMBERSHIP_BYTES: u64 = 40;
 const POSITION_BYTES: u64 = 8;
+/// Texts fill pages, so this includes a share of a page.
+const TEXT_BYTES: u64 = 16;
 
 /// User numbers differ between replicas. No answer or row depends on them.
 #[derive(Debug, Default)]
@@ -81,10 +83,13 @@ impl Users {
         Weight { own, heaviest }
     }
 
-    /// The memory that a new membership adds, which begins in this many partitions.
-    pub(super) fn growth(&self, name: &str, filter: &str, partitions: usize) -> u64 {
-        let user = self.find(name).map_or_else(|| user_memory(name), |_| 0);
-        user + membership_memory(filter.as_bytes(), partitions)
+    /// The memory that [`put`](Self::put) would add.
+    pub(super) fn growth(&self, name: &str, filter: &str, terms: &Terms) -> u64 {
+        let new = membership_memory(filter.as_bytes(), terms.start.since.len(), &terms.texts);
+        match self.get(name) {
+            Some(user) => new.saturating_sub(user.get(filter).map_or(0, entry_memory)),
+            None => new + user_memory(name),
+        }
     }
 
     fn reweigh(&mut self, number: u32, old: u64, new: u64) {
@@ -158,11 +163,14 @@ impl Users {
     ) {
         let number = self.find(name).unwrap_or_else(|| self.add(name, is_paged));
         let changes = changed.map(|changed| (changed, &mut self.edits));
-        if !self.slots[number as usize].put(filter, Some(terms), changes) {
+        let user = &mut self.slots[number as usize];
+        let old = user.get(filter).map_or(0, entry_memory);
+        let new = membership_memory(filter.as_bytes(), terms.start.since.len(), &terms.texts);
+        if !user.put(filter, Some(terms), changes) {
             self.count_in(number, FilterHash::of(filter));
-            // A membership keeps its start positions when it is replaced.
-            let memory = membership_memory(filter.as_bytes(), terms.start.since.len());
-            self.reweigh(number, 0, memory);
+        }
+        if new != old {
+            self.reweigh(number, old, new);
         }
     }
 
@@ -174,7 +182,7 @@ impl Users {
         let Some(entry) = self.slots[number as usize].get(filter) else {
             return false;
         };
-        let memory = membership_memory(entry.filter, entry.partitions());
+        let memory = entry_memory(entry);
         self.reweigh(number, memory, 0);
         let (slots, hash) = (&mut self.slots, FilterHash::of(filter).0);
         self.members.remove(|it| it.cmp(slots, hash, name).is_lt());
@@ -224,11 +232,12 @@ impl Users {
             options,
             start,
             marker,
+            texts,
         } = user
             .get(&read_text(&mut key, "topic filter").ok()?)?
             .terms();
         let mut out = Vec::new();
-        put_terms(&mut out, options, &start, marker);
+        put_terms(&mut out, options, &start, marker, &texts);
         Some(out)
     }
 
@@ -241,7 +250,7 @@ impl Users {
             read_text(&mut key, "user name")?,
             read_filter(&mut key, "topic filter")?,
         );
-        let (options, start, marker) = read_terms(&mut value)?;
+        let (options, start, marker, texts) = read_terms(&mut value)?;
         self.put(
             &name,
             filter.as_str(),
@@ -249,6 +258,7 @@ impl Users {
                 options,
                 start,
                 marker,
+                texts,
             },
             false,
             None,
@@ -272,7 +282,7 @@ impl Users {
         let mut memory = 0;
         for entry in page.entries() {
             self.count_in(number, FilterHash::of(entry.filter));
-            memory += membership_memory(entry.filter, entry.partitions());
+            memory += entry_memory(entry);
         }
         self.reweigh(number, 0, memory);
         let pages = &mut self.slots[number as usize].pages;
@@ -360,6 +370,7 @@ impl User {
                 options: it.options,
                 start: it.start,
                 marker: it.marker,
+                texts: it.texts,
             };
             user.put(it.filter.as_str(), Some(&terms), None);
         }
@@ -489,8 +500,14 @@ const fn user_memory(name: &str) -> u64 {
     USER_BYTES + name.len() as u64
 }
 
-const fn membership_memory(filter: &[u8], partitions: usize) -> u64 {
-    MEMBERSHIP_BYTES + filter.len() as u64 + partitions as u64 * POSITION_BYTES
+fn membership_memory(filter: &[u8], partitions: usize, texts: &MembershipTexts) -> u64 {
+    let texts = texts.iter().map(|it| TEXT_BYTES + it.as_str().len() as u64);
+    MEMBERSHIP_BYTES + filter.len() as u64 + partitions as u64 * POSITION_BYTES + texts.sum::<u64>()
+}
+
+fn entry_memory(entry: Entry<'_>) -> u64 {
+    let (partitions, texts) = entry.extent();
+    membership_memory(entry.filter, partitions, &texts)
 }
 
 /// Marks a page as changed, and returns its edit. `old_bytes` is its length before this change.
