@@ -95,6 +95,9 @@ pub(crate) struct Plan {
     /// Whether those devices stay connected for as long as they can.
     #[serde(default)]
     pub(crate) has_lasting_watches: bool,
+    /// Whether those devices and the backend write the texts of their memberships.
+    #[serde(default)]
+    pub(crate) has_texts: bool,
     /// Whether most backups are taken by partition.
     #[serde(default)]
     pub(crate) has_backup_parts: bool,

@@ -44,13 +44,16 @@ pub(super) fn equal_a_fresh_read(record: &Record, report: &CacheReport, found: &
         "scope",
         "read",
         "muted_until_ms",
+        "publish",
+        "data",
+        "private",
         "latest",
         "unread",
         "mentions",
         "newest",
         "newest_edit",
     ];
-    for field in &fields[..if has_only_records { fields.len() } else { 5 }] {
+    for field in &fields[..if has_only_records { fields.len() } else { 8 }] {
         let [cached, fresh] =
             [&report.rows.0, &report.rows.1].map(|row| row.as_ref().map(|it| &it[field]));
         // With a gap, `latest` is the id of no message.

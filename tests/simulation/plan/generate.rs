@@ -277,6 +277,7 @@ impl Generator {
             announces_erasures: has_chats && rng.u8(..4) > 0,
             has_caches: has_chats,
             has_lasting_watches: false,
+            has_texts: has_chats,
             has_backup_parts: rng.bool(),
             is_imported: false,
             has_sensors: false,

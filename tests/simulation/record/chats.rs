@@ -89,7 +89,8 @@ pub(crate) struct CacheReport {
     pub(crate) unedited: BTreeSet<MessageId>,
     /// Whether a list has told the device to start over.
     pub(crate) was_reset: bool,
-    /// The members' markers as the notices of a watch have left them, and as a new watch has them.
+    /// The members' joins and markers as the notices of a watch have left them, and as a new watch
+    /// has them.
     pub(crate) members: Option<(Markers, Markers)>,
 }
 

@@ -20,6 +20,8 @@ pub(super) struct Cache {
     /// Whether it has the rules of release 0.5.0, which know no `gap` in a row and no blank edits.
     pub(super) is_old: bool,
     pub(super) was_reset: bool,
+    /// Whether a write of a text has ever been left without an answer.
+    pub(super) has_unknown_write: bool,
     pub(super) sync: Option<String>,
     pub(super) row: Option<Value>,
     pub(super) range: Option<Range>,

@@ -1,5 +1,7 @@
 //! A device with a [cache](super::cache) and a clean session. It connects now and then, catches up, and watches the chat.
 
+mod texts;
+
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -41,7 +43,7 @@ struct Visit<'a> {
     /// Live messages wait here while the device is not caught up.
     held: Option<Vec<Value>>,
     needs_list: bool,
-    /// The markers of the members, while it watches.
+    /// The joins and the markers of the members, while it watches.
     members: Option<BTreeMap<String, Value>>,
     needs_watch: bool,
 }
@@ -71,6 +73,10 @@ pub(crate) async fn run(world: Rc<World>, user: usize, is_over: Rc<Cell<bool>>) 
         ))
         .await;
     }
+}
+
+fn member_of(row: &Value) -> Value {
+    json!({"joined": row["joined"], "read": row["read"]})
 }
 
 fn mqtt_text(text: &str) -> Text {
@@ -137,6 +143,9 @@ impl<'a> Visit<'a> {
             1 if !is_over.get() => self.mark_and_list(user).await?,
             _ => {}
         }
+        if self.world.plan.has_texts && !is_over.get() {
+            self.write_text(user).await?;
+        }
         let seconds = match self.world.plan.has_lasting_watches {
             true => u32::MAX,
             false => [0, 0, 1, 4, 30][self.rng.usize(..5)],
@@ -149,6 +158,7 @@ impl<'a> Visit<'a> {
         if is_last {
             self.stay(NOTICES_WITHIN).await?;
             self.compare(user).await?;
+            self.compare_unread(user).await;
             // Once more as a new device, whose range begins after the last message.
             *self.cache = Cache::default();
             self.compare(user).await?;
@@ -239,7 +249,7 @@ impl<'a> Visit<'a> {
         let answer = self
             .ask(&format!("$chats/{CHAT}"), json!({"watch": true}))
             .await?;
-        let row = |it: &Value| (text(&it["user"]), it["read"].clone());
+        let row = |it: &Value| (text(&it["user"]), member_of(it));
         Ok(answer["members"]
             .as_array()
             .map(|all| all.iter().map(row).collect()))
@@ -477,9 +487,13 @@ impl<'a> Visit<'a> {
                 (self.needs_list, self.needs_watch) = (true, true);
                 self.held.get_or_insert_default();
             }
+            ("updated", _) if !self.cache.is_old => self.needs_list = true,
             ("stale", _) => (self.members, self.needs_watch) = (None, true),
-            ("member_read" | "member_joined", Some(members)) => {
-                drop(members.insert(text(&notice["user"]), notice["read"].clone()))
+            ("member_joined", Some(members)) => {
+                members.insert(text(&notice["user"]), member_of(notice));
+            }
+            ("member_read", Some(members)) => {
+                members.entry(text(&notice["user"])).or_default()["read"] = notice["read"].clone();
             }
             ("member_left", Some(members)) => drop(members.remove(&text(&notice["user"]))),
             _ => {}

@@ -4,6 +4,7 @@
 mod chats;
 mod clearing;
 mod history;
+mod lists;
 mod wills;
 
 use std::time::Duration;
@@ -54,6 +55,7 @@ pub(super) async fn observe(world: &World, downtime: Duration) -> Result<(), Vio
         Box::pin(history::with_rule(world, history::change_older_messages))
             .await
             .map_err(violates("a client changes no message before its history"))?;
+        Box::pin(lists::observe(world)).await?;
         count("permissions: chats are checked");
     }
     wills::revoke(world, downtime)

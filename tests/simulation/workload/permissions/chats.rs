@@ -14,7 +14,7 @@ use crate::workload::slowness::canary::{Canary, join, leave, topic};
 use crate::world::World;
 
 /// The promise: a rule applies on all nodes by then.
-const RULE_HOLDS_AFTER: Duration = Duration::from_secs(1);
+pub(super) const RULE_HOLDS_AFTER: Duration = Duration::from_secs(1);
 
 pub(super) async fn switch_receipts(world: &World) -> anyhow::Result<()> {
     let chat = topic("receipts");
@@ -64,6 +64,8 @@ pub(super) async fn deny_notices(world: &World) -> anyhow::Result<()> {
             (join(user, chat), "joined"),
             (mark(user, chat, &id), "read"),
             (marker(user, chat).with(mute), "muted"),
+            (marker(user, chat).with(json!({"private": "x"})), "updated"),
+            (join(user, chat).with(json!({"data": "x"})), "updated"),
             (leave(user, chat), "left"),
         ] {
             request.insist(world).await;
@@ -123,6 +125,6 @@ fn mark(user: &str, chat: &str, id: &Value) -> Request {
     marker(user, chat).with(json!({"read": id}))
 }
 
-fn marker(user: &str, chat: &str) -> Request {
+pub(super) fn marker(user: &str, chat: &str) -> Request {
     Request::new("PUT", format!("users/{user}/chats/{}", in_path(chat)))
 }
