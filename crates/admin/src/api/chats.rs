@@ -233,6 +233,8 @@ mod schema {
         private: String,
         /// The id at which the membership began.
         joined: String,
+        /// When the membership began, as Unix time in milliseconds.
+        joined_at_ms: u64,
         /// Whether the membership lets the user publish, and no ACL rule denies that.
         publish: bool,
         /// The backend's text; absent if it is unset.

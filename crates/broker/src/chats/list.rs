@@ -87,6 +87,9 @@ pub struct Chat {
     /// The id at which the membership began.
     #[serde(default)]
     pub joined: String,
+    /// The time of the join, by which a device orders a chat without messages.
+    #[serde(default)]
+    pub joined_at_ms: u64,
     /// Whether the membership lets the user publish, and no rule denies that. A node of release
     /// 0.6.0 omits it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -484,6 +487,7 @@ impl Chats {
             chat: Chat {
                 marked: self.marked(membership, partition),
                 joined: self.history.id(partition, membership.joined()),
+                joined_at_ms: membership.start.at_ms,
                 publish: Some(membership.options.may_publish && !permit.is_silenced),
                 data: membership.texts.data.as_ref().map(String::from),
                 scope,
