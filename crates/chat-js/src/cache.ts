@@ -18,17 +18,23 @@ export class Cache {
 
   constructor(readonly user: string) {}
 
-  /** Latest activity first. */
+  /** Latest activity first, and then by topic. */
   get summaries(): ChatSummary[] {
     const timeOf = ({ data }: Copy): number => data.newest[0]?.time ?? data.time;
     return [...this.copies.values()]
-      .sort((a, b) => timeOf(b) - timeOf(a))
+      .sort((a, b) => timeOf(b) - timeOf(a) || (a.data.topic < b.data.topic ? -1 : 1))
       .map((copy) => copy.summary);
   }
 
   /** Whether a fast clock has removed messages that have not expired at the broker's time. */
   hasExpiredEarly(now = Infinity): boolean {
     return [...this.copies.values()].some(({ data }) => (data.expired ?? 0) > now + SKEW_MAX_MS);
+  }
+
+  /** Whether the broker was upgraded, so that its rows have fields that the copies lack. */
+  lacksFieldsOf(pages: readonly ListPage[]): boolean {
+    const hasFields = pages[0]?.chats[0]?.publish !== undefined;
+    return hasFields && [...this.copies.values()].some(({ data }) => data.publish === undefined);
   }
 
   /**
@@ -48,8 +54,8 @@ export class Cache {
         changed.add(topic);
       }
     }
-    // The broker orders a chat without messages by the time of the join, which its row lacks. Such
-    // a chat gets a time just before that of the previous row, and so keeps its place.
+    // The broker orders a chat without messages by the time of the join. If its row lacks that, the
+    // chat gets a time just before that of the previous row, and so keeps its place.
     let time = now;
     for (const row of rows) {
       time = row.newest?.published_ms ?? time - 1;

@@ -4,7 +4,7 @@
 import { toBase64 } from './bytes.js';
 import type { Cache } from './cache.js';
 import type { Status } from './client.js';
-import { type Copy, PAGE } from './copy.js';
+import { type Copy, type Need, PAGE } from './copy.js';
 import type { Cursors } from './cursors.js';
 import { ChatError } from './errors.js';
 import { byteLength, type Link, type Publication } from './link.js';
@@ -12,16 +12,18 @@ import type { Outbox, Outgoing, Sending } from './outbox.js';
 import {
   DELETES,
   EDITS,
+  type Entry,
   later,
   type Marks,
   MENTIONS_MAX,
-  type Page,
   type PageRequest,
+  type Part,
   type Properties,
   QUIET,
   REACTS_OFF,
   REACTS_TO,
   REPLIES_TO,
+  toEntry,
 } from './protocol.js';
 import type { Member } from './roster.js';
 import { Derived, type State } from './state.js';
@@ -32,6 +34,7 @@ import { Watch } from './watch.js';
 const TYPING_EVERY_MS = 3000;
 /** The broker closes the connection beyond 256 user properties. */
 const PROPERTIES_MAX = 200;
+const PRIVATE_BYTES_MAX = 512;
 
 export type Payload = string | Uint8Array;
 
@@ -99,6 +102,11 @@ export interface Chat {
   /** Mutes push notifications until a time in Unix milliseconds, or with null unmutes. */
   mute(until: number | null): void;
   /**
+   * Replaces the row's `private` on every device of this user, or with null clears it. It takes up
+   * to 512 bytes. Of two devices, the one that reaches the broker last wins.
+   */
+  setPrivate(text: string | null): void;
+  /**
    * Hides the messages that this device knows of, and all before them, on every device of this
    * user. It cannot be undone.
    */
@@ -140,6 +148,7 @@ export class ChatHandle implements Chat {
    */
   readonly #priority = { canWait: (): boolean => this.#wanted === 0 };
   #wanted = 0;
+  #wantsEvents = false;
   #loading?: Promise<void>;
   /**
    * A refused page is not requested again for the same connection and copy, except by `loadOlder`.
@@ -160,7 +169,7 @@ export class ChatHandle implements Chat {
     this.members = this.watch.members;
     this.outbox = new Derived<readonly Outgoing[]>(() => host.outbox.list(topic));
     this.messages = new Derived<readonly Message[]>(
-      () => toMessages(merge(this.#copy?.entries ?? [], host.outbox.amendments(topic))),
+      () => this.show(this.#copy?.entries ?? [], this.#copy?.reactionsFrom),
       () => this.#want(this.messages.isUsed ? Math.max(this.#wanted, PAGE) : 0),
     );
     this.status = new Derived(() => ({
@@ -199,14 +208,8 @@ export class ChatHandle implements Chat {
   }
 
   async loadOlder(): Promise<void> {
-    const link = this.host.link();
-    if (!link) {
-      const code = this.host.signal.aborted ? 'closed' : 'offline';
-      throw new ChatError(code, 'older messages need a connection');
-    }
-    if (!this.#copy) {
-      throw new ChatError('not_authorized', `the user is no member of ${this.topic}`);
-    }
+    const link = this.#requireLink();
+    if (!this.#copy) throw noMemberOf(this.topic);
     this.#refusal = undefined;
     this.#want(this.#copy.entries.filter(isVisible).length + PAGE);
     while (this.#loading) await this.#loading;
@@ -238,6 +241,17 @@ export class ChatHandle implements Chat {
     this.host.outbox.mark(this.topic, { muted_until_ms: until });
   }
 
+  setPrivate(text: string | null): void {
+    const isValid = text === null || (isMqttString(text) && byteLength(text) <= PRIVATE_BYTES_MAX);
+    if (!isValid) {
+      throw new ChatError(
+        'bad_request',
+        `setPrivate takes a string of up to ${PRIVATE_BYTES_MAX} bytes without U+0000, or null`,
+      );
+    }
+    this.host.outbox.mark(this.topic, { private: text || null });
+  }
+
   typing(): void {
     if (Math.abs(Date.now() - this.#typedAt) < TYPING_EVERY_MS) return;
     this.#typedAt = Date.now();
@@ -254,10 +268,11 @@ export class ChatHandle implements Chat {
     if (this.#refusedMark?.copy !== copy) this.#refusedMark = undefined;
     if (copy) {
       copy.wanted = this.#wanted;
+      copy.wantsEvents = this.#wantsEvents;
       copy.mark(this.host.outbox.marks(this.topic));
-      const request = copy.nextRequest;
-      if (link && request && !this.#refusal && !this.#loading) {
-        this.#loading = this.#load(link, copy, request);
+      const { need } = copy;
+      if (link && need && !this.#refusal && !this.#loading) {
+        this.#loading = this.#load(link, copy, need);
       }
     }
     this.#expiry.set((copy?.nextExpiry ?? Infinity) - this.host.cache.skew);
@@ -266,27 +281,71 @@ export class ChatHandle implements Chat {
     for (const observe of this.host.observers) observe(this);
   }
 
+  /** From now on, the copy has all events of its range. */
+  loadEvents(): void {
+    this.#wantsEvents = true;
+    // React may be rendering, and then allows no change of a state.
+    queueMicrotask(() => this.update());
+  }
+
+  /** Turns entries into messages, with the unsent edits, deletes and reactions applied. */
+  show(entries: readonly Entry[], reactionsFrom: string | undefined): Message[] {
+    return toMessages(merge(entries, this.host.outbox.amendments(this.topic)), reactionsFrom);
+  }
+
+  /** Reads a page for a window or a listener, without changing the copy. */
+  async readPage(request: PageRequest): Promise<Part> {
+    const link = this.#requireLink();
+    const { messages, next, upto } = await link
+      .page(this.topic, request)
+      .catch((error: ChatError) => {
+        throw link.isRefusal(error) ? error : new ChatError('offline', error.message);
+      });
+    if (!request.after && request.from === undefined) messages.reverse();
+    return {
+      entries: messages.map(toEntry),
+      next,
+      cursor: later(request.after ?? '', next ?? upto),
+    };
+  }
+
   /** Rejects only if the connection ends. */
-  async sendMarks(link: Link, marks: Marks): Promise<void> {
+  async sendMarks(link: Link, marks: Marks, onDelay: () => void): Promise<void> {
     const copy = this.#copy;
+    const rows = copy?.rows;
     try {
       const { read } = await link.request<Marks>(`$chats/${this.topic}`, marks, {
         ...this.#priority,
         isMarker: !!marks.read,
+        onDelay,
       });
-      copy?.takeMarks({ read });
+      copy?.takeMarker(read);
+      // A row that has arrived meanwhile may have a later change by another device. If it is older
+      // than this change, the next list corrects it.
+      if (copy?.rows === rows) copy?.takeSettings(marks);
       this.#refusedMark = undefined;
-      // A list that was in flight may still have the earlier mute.
       if (!marks.read) this.host.refresh();
     } catch (error) {
       if (!link.isRefusal(error)) throw error;
       this.#refusedMark = { copy, error: error as ChatError };
       if (marks.clear) delete copy?.data.cleared;
+      // A copy cannot take back a marker that it has applied, so a whole list must replace it.
+      if (copy && copy === this.#copy && copy.data.read === (marks.read ?? marks.clear)) {
+        this.host.cache.sync = undefined;
+        this.host.refresh();
+      }
     }
   }
 
   get #copy(): Copy | undefined {
     return this.host.copy(this.topic);
+  }
+
+  #requireLink(): Link {
+    const link = this.host.link();
+    if (link) return link;
+    const code = this.host.signal.aborted ? 'closed' : 'offline';
+    throw new ChatError(code, `${this.topic}: these messages need a connection`);
   }
 
   #throwRefusal(): void {
@@ -313,14 +372,13 @@ export class ChatHandle implements Chat {
     return this.host.outbox.add({ topic: this.topic, properties, ...content, ...options });
   }
 
-  async #load(link: Link, copy: Copy, request: PageRequest): Promise<void> {
+  async #load(link: Link, copy: Copy, need: Need): Promise<void> {
     try {
-      const page = await link.request<Page>(`$history/${this.topic}`, request, this.#priority);
-      copy.takePage(request, page);
+      copy.takePage(need, await link.page(this.topic, need.request, this.#priority));
     } catch (error) {
       if (!(error instanceof ChatError)) throw error;
       if (link.isRefusal(error)) {
-        copy.takeRefusal(request);
+        copy.takeRefusal(need);
         this.#refusal = { link, copy, error };
       }
     }
@@ -358,8 +416,13 @@ function checkSendOptions(
   }
 }
 
+export const noMemberOf = (topic: string): ChatError =>
+  new ChatError('not_authorized', `the user is no member of ${topic}`);
+
+export const isId = (id: unknown): id is string => typeof id === 'string' && /^\w{20}$/.test(id);
+
 export function checked(id: unknown): string {
-  if (typeof id === 'string' && /^\w{20}$/.test(id)) return id;
+  if (isId(id)) return id;
   throw new ChatError('bad_request', `${String(id).slice(0, 40)} is not a message id`);
 }
 

@@ -42,7 +42,7 @@ export interface Status {
    * paused or closed.
    */
   readonly state: 'connecting' | 'online' | 'offline' | 'paused' | 'closed';
-  /** Why the client is offline, or else why the store has failed. */
+  /** Why the client is offline or has closed itself, or else why the store has failed. */
   readonly error: ChatError | undefined;
 }
 
@@ -74,7 +74,7 @@ export interface Client {
   reconnect(): void;
   /**
    * Disconnects until `reconnect`, so that push notifications begin at once. The outbox first gets
-   * up to two seconds.
+   * up to two seconds, also to connect.
    */
   pause(): Promise<void>;
   /** Like `pause`, but final. The rest of the outbox stays in the store, for the next client. */
@@ -171,6 +171,7 @@ export class ChatClient implements Client {
   #running?: AbortController;
   /** Set while a pause waits for the outbox. */
   #draining?: AbortController;
+  #drainDeadline = 0;
 
   constructor(options: Options & { store: Store; maxAge: number }) {
     const { user, store } = options;
@@ -193,7 +194,7 @@ export class ChatClient implements Client {
       position: (topic) => this.#cache.copies.get(topic)?.position,
       changed: (topic) => this.#changed([topic]),
       isPaused: () => !this.#running,
-      sendMarks: (link, topic, marks) => this.chat(topic).sendMarks(link, marks),
+      sendMarks: (link, topic, marks, onDelay) => this.chat(topic).sendMarks(link, marks, onDelay),
       report,
     });
     this.host = {
@@ -217,10 +218,22 @@ export class ChatClient implements Client {
         return this.#outbox.clientId;
       },
       dialing: (link) => this.#takeLink(link),
-      lost: (reason) => this.#setState('offline', reason),
+      lost: (reason) => {
+        if (reason.code === 'logged_out') this.#closeNow(reason);
+        else this.#setState('offline', reason);
+      },
+      delayed: () => this.#draining?.abort(),
       message: (topic, entry) => this.#session?.handle(() => this.#takeMessage(topic, entry)),
       notice: (notice) => this.#takeNotice(notice),
     });
+    // Safari restores a page from its back-forward cache without the page's locks.
+    const onShow = ({ persisted }: PageTransitionEvent): void => {
+      if (!persisted) return;
+      this.#link?.close(new ChatError('offline', 'the page was restored'));
+      this.#mirror.claim();
+      this.#outbox.start().catch(report);
+    };
+    globalThis.addEventListener?.('pageshow', onShow, { signal: this.#locks.signal });
   }
 
   async start(): Promise<void> {
@@ -283,11 +296,11 @@ export class ChatClient implements Client {
   }
 
   async pause(): Promise<void> {
-    this.#draining ??= new AbortController();
-    const draining = this.#draining;
-    if (this.host.link() && !this.#outbox.isDrained) await sleep(DRAIN_WITHIN_MS, draining.signal);
+    const draining = this.#draining ?? this.#beginDrain();
+    if (!draining.signal.aborted) await sleep(DRAIN_WITHIN_MS, draining.signal);
     // A call of `reconnect` during the wait cancels the pause.
     if (this.#draining !== draining) return;
+    draining.abort();
     this.#running?.abort();
     this.#running = undefined;
     this.#setState('paused');
@@ -301,11 +314,31 @@ export class ChatClient implements Client {
     this.#locks.abort();
   }
 
+  /**
+   * Android stops all timers in the background, so the wait for the outbox must also end without
+   * one. Every delayed retry happens now, and the wait ends when only further delays are left.
+   */
+  #beginDrain(): AbortController {
+    this.#draining = new AbortController();
+    this.#drainDeadline = Date.now() + DRAIN_WITHIN_MS;
+    this.#outbox.forgetDelays();
+    if (this.#running && !this.#outbox.isIdle) this.#dialer.hurry();
+    else this.#draining.abort();
+    return this.#draining;
+  }
+
+  /** Closes without waiting for the outbox. */
+  #closeNow(error?: ChatError): void {
+    this.#setState('closed', error);
+    this.#running?.abort();
+    this.#running = undefined;
+    this.#draining?.abort();
+    this.close();
+  }
+
   /** Closes at once, and empties all states, since another tab may still show them. */
   #logOut(): void {
-    this.close();
-    this.#running?.abort();
-    this.#draining?.abort();
+    this.#closeNow();
     this.#locks.abort();
     this.#cache.copies.clear();
     for (const { key } of this.#outbox.list()) this.#outbox.discard(key);
@@ -329,7 +362,7 @@ export class ChatClient implements Client {
 
   #takeLink(link: Link): void {
     let appliedSkew = this.#cache.skew;
-    const session = new Session(link, this.#cache, this.#outbox, (changed) => {
+    const onList = (changed: Set<string>): void => {
       const isFirst = this.#link !== link && link.isOpen;
       this.#link = link;
       this.#aging.set(this.#cache.created + this.#maxAge);
@@ -341,7 +374,12 @@ export class ChatClient implements Client {
         this.#setState('online');
       }
       if (isFirst) this.#outbox.connect(link);
-    });
+    };
+    const onDelay = (): void => {
+      // The outbox waits for the first list.
+      if (this.#link !== link) this.#draining?.abort();
+    };
+    const session = new Session(link, this.#cache, this.#outbox, onList, onDelay);
     this.#session = session;
     this.#strangers.clear();
     // The dialer reports a failure.
@@ -370,13 +408,13 @@ export class ChatClient implements Client {
       this.#handles.get(topic)?.watch.takeNotice(notice);
     } else if (event === 'stale') {
       this.#handles.get(topic)?.watch.takeStale();
-    } else if (event === 'joined' || event === 'left') {
-      this.#session?.refresh();
-    } else if (event === 'read' || event === 'muted') {
+    } else if (event === 'read') {
       this.#session?.handle(() => {
-        this.#cache.copies.get(topic)?.takeMarks(notice);
+        this.#cache.copies.get(topic)?.takeMarker(notice.read);
         this.#changed([topic]);
       });
+    } else if (['joined', 'left', 'muted', 'updated'].includes(event)) {
+      this.#session?.refresh();
     }
   }
 
@@ -406,9 +444,11 @@ export class ChatClient implements Client {
 
   /** Stores and shows the chats whose copies have changed. */
   #changed(topics: Iterable<string>): void {
-    if (this.#draining && this.#outbox.isDrained) this.#draining.abort();
-    if (this.#state === 'closed') return;
+    if (this.#draining && (this.#outbox.isIdle || Date.now() >= this.#drainDeadline)) {
+      this.#draining.abort();
+    }
     this.#mirror.write(topics);
+    if (this.#state === 'closed') return;
     for (const topic of topics) this.#show(topic);
     this.chats.invalidate();
   }

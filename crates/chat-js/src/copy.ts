@@ -8,10 +8,22 @@ import {
   type Marks,
   type Page,
   type PageRequest,
+  type Part,
   type Row,
   toEntry,
 } from './protocol.js';
 import {
+  before,
+  EVENTS_MAX,
+  type Horizons,
+  justAfter,
+  QUIET_MAX,
+  QUIET_PAGE,
+  withBoundedQuiet,
+} from './quiet.js';
+import {
+  isEvent,
+  isQuiet,
   isRemoval,
   isVisible,
   merge,
@@ -33,11 +45,11 @@ export const PAGE = 50;
 const KEPT = 100;
 /** The number of messages that an open chat keeps beyond the requested ones. */
 const KEPT_OPEN = 1000;
-/** Bounds the edits, deletes and reactions of a range. */
+/** Bounds the edits and deletes of a range. */
 const ENTRIES_PER_MESSAGE = 20;
 /**
  * A closed chat that has missed more entries than this begins again with the newest page. An open
- * one continues until its range is full.
+ * one continues until its range is full, or it has read `QUIET_MAX` quiet entries.
  */
 const CATCH_UP = 200;
 
@@ -54,11 +66,24 @@ export interface ChatSummary {
   readonly more: boolean;
   /** The marker: the user has read all messages up to this id. */
   readonly read: string;
-  /** The end of the mute in Unix milliseconds, which may have passed. */
+  /** The end of the mute in Unix milliseconds. */
   readonly mutedUntil: number | undefined;
+  /** Whether the user may publish. It is true if the broker is too old to say. */
+  readonly mayPublish: boolean;
+  /** The backend's text on the user's membership. */
+  readonly data: string | undefined;
+  /** The user's own text, from `setPrivate`. */
+  readonly private: string | undefined;
 }
 
-interface Range {
+/** A page that a copy needs. */
+export interface Need {
+  readonly request: PageRequest;
+  /** Set if the page is to fill in the quiet entries that precede this horizon. */
+  readonly fills?: { readonly kind: keyof Horizons; readonly horizon: string };
+}
+
+interface Range extends Horizons {
   entries: Entry[];
   /** Nothing is missing up to this id. */
   cursor: string;
@@ -81,12 +106,20 @@ export interface CopyData {
   mentions?: number;
   more: boolean;
   mutedUntil: number | undefined;
+  publish?: boolean;
+  data?: string;
+  private?: string;
   /** The newest message and its edits. */
   newest: Entry[];
   /** Orders a chat that has no message. */
   time: number;
   /** Whether `unread` or `newest` may be wrong until the range is long enough to correct them. */
   isUncertain: boolean;
+  /**
+   * Whether the row is right, but covers messages that it does not have in full. Only those tell
+   * when they expire, so they must be loaded.
+   */
+  lacksMessages?: boolean;
   /**
    * The user has cleared the chat up to this id on this device. It hides messages until the list
    * replaces the copy.
@@ -102,6 +135,9 @@ export interface CopyData {
 export class Copy {
   /** The number of messages that the user wants to see, and 0 while the chat is closed. */
   wanted = 0;
+  wantsEvents = false;
+  /** The number of rows that the copy has taken. */
+  rows = 0;
   /** The marks that the broker has not confirmed. */
   unsent: Marks = {};
   /**
@@ -109,6 +145,12 @@ export class Copy {
    * only once.
    */
   outdated?: readonly Entry[];
+  /** Pages grow while they are full of other entries than messages. */
+  #pageLimit = PAGE;
+  /** The number of quiet entries that pages have brought since the copy last needed none. */
+  #passed = 0;
+  /** Whether the missing quiet entries exceed one page. */
+  #isCrowded = false;
 
   constructor(
     readonly user: string,
@@ -130,6 +172,19 @@ export class Copy {
     return this.uncleared(this.outdated ?? current);
   }
 
+  /** The events since the oldest message of `entries`, or all if no message precedes that. */
+  get events(): Entry[] {
+    const start = (this.hasOlder && this.entries.find(isVisible)?.id) || '';
+    const entries = this.outdated ?? this.data.range?.entries ?? [];
+    return this.uncleared(entries).filter((entry) => entry.id > start && isEvent(entry));
+  }
+
+  /** Some reactions to `entries` may be missing before this id. */
+  get reactionsFrom(): string | undefined {
+    const { range, latest } = this.data;
+    return range?.entries.some(isVisible) ? range.reactionsFrom : justAfter(latest);
+  }
+
   get hasOlder(): boolean {
     return this.data.range?.older !== null;
   }
@@ -141,7 +196,7 @@ export class Copy {
   }
 
   get summary(): ChatSummary {
-    const { topic, newest, unread, mentions = 0, more, read, mutedUntil } = this.data;
+    const { topic, newest, unread, mentions = 0, more, read, publish = true, data } = this.data;
     return {
       topic,
       newest: toMessages(this.uncleared(newest))[0],
@@ -149,14 +204,17 @@ export class Copy {
       mentions,
       more,
       read,
-      mutedUntil,
+      mayPublish: publish,
+      data,
+      ...this.#settingsAfter(this.unsent),
     };
   }
 
   /** The time at which `expire` has something to do. */
   get nextExpiry(): number {
-    const { newest, range } = this.data;
-    return nextExpiry([...newest, ...(range?.entries ?? []), ...(this.outdated ?? [])]);
+    const { newest, range, mutedUntil = Infinity } = this.data;
+    const entries = [...newest, ...(range?.entries ?? []), ...(this.outdated ?? [])];
+    return Math.min(nextExpiry(entries), mutedUntil);
   }
 
   /** The record for the store. It has no cleared message. */
@@ -166,7 +224,19 @@ export class Copy {
     // A tab that runs 0.5.0 needs `unsent`.
     const stored = { ...this.data, unsent: {} };
     if (hasCleared) return { ...stored, range: undefined, newest: [], isUncertain: true };
-    return { ...stored, range: range && trimmed(range, KEPT) };
+    return { ...stored, range: range && trimmed(range, KEPT, false) };
+  }
+
+  /** The entries after an id, unless the range begins later, or may lack some of the given kind. */
+  read(after: string, kind?: keyof Horizons): Part | undefined {
+    const { range } = this.data;
+    if (!range || later(range.older ?? '', kind && range[kind]) > justAfter(after))
+      return undefined;
+    return {
+      entries: range.entries.filter((entry) => entry.id > after),
+      next: null,
+      cursor: later(after, range.cursor),
+    };
   }
 
   /** Takes a row with the same `joined` and `scope`. */
@@ -182,10 +252,16 @@ export class Copy {
       mentions,
       more,
       mutedUntil: row.muted_until_ms ?? undefined,
+      time: row.joined_at_ms ?? data.time,
+      publish: row.publish,
+      data: row.data,
+      private: row.private,
       newest,
+      isUncertain: false,
     });
-    // A row does not say when its mentions expire, so their messages must be loaded.
-    data.isUncertain = !!mentions;
+    this.rows++;
+    const unreadInRow = newest.filter((entry) => this.#isUnread(entry)).length;
+    data.lacksMessages = unread > unreadInRow || !newest.every(hasPayload);
     // Without history, the device cannot find out what it has missed.
     if (upto === null && !incomplete) data.range = undefined;
     // The row can start a range without a request. That range collects the later messages, so the
@@ -195,23 +271,26 @@ export class Copy {
       data.range = { entries: newest, cursor: upto, older: row.newest?.id ?? null };
     }
     // The answer to a later marker can overtake the list.
-    this.takeMarks({ read: knownMarker });
+    this.takeMarker(knownMarker);
   }
 
   /** Takes all of the user's own marks that the broker has not confirmed. */
   mark(unsent: Marks): void {
     this.unsent = unsent;
     if (unsent.clear) this.data.cleared = unsent.clear;
-    this.takeMarks({});
+    this.takeMarker(undefined);
   }
 
-  /** Takes a notice. The marks that are not confirmed yet take precedence. */
-  takeMarks(marks: Marks): void {
+  /** Takes a mute or a private text that the broker has confirmed. */
+  takeSettings(marks: Marks): void {
+    Object.assign(this.data, this.#settingsAfter(marks));
+  }
+
+  /** Takes a marker from the broker. */
+  takeMarker(marker: string | undefined): void {
     const { data, unsent } = this;
-    const { muted_until_ms: mutedUntil } = { ...marks, ...unsent };
-    if (mutedUntil !== undefined) data.mutedUntil = mutedUntil || undefined;
     const unsentRead = later(unsent.read ?? '', unsent.clear);
-    let read = later(data.read, marks.read);
+    let read = later(data.read, marker);
     // An id that the device does not know yet may be a mistake, and the marker never moves back.
     if (unsentRead <= this.position) read = later(read, unsentRead);
     if (read > data.read) {
@@ -251,53 +330,29 @@ export class Copy {
   }
 
   /** The page to request, if any. Only one request may be in flight. */
-  get nextRequest(): PageRequest | undefined {
-    const { range, latest, isUncertain } = this.data;
-    if (!range) return isUncertain || this.wanted > 0 ? { limit: PAGE } : undefined;
-    if (range.cursor < latest) return { limit: CATCH_UP, after: range.cursor };
-    const shown = range.entries.filter(isVisible).length;
-    const hasEnough = !isUncertain && shown >= this.wanted;
-    if (range.older === null || this.#isFull(range) || hasEnough) return undefined;
-    // Pages grow while they are full of reactions.
-    return { limit: Math.min(PAGE + range.entries.length - shown, 1000), before: range.older };
+  get need(): Need | undefined {
+    const { range, latest } = this.data;
+    const request = { limit: this.#pageLimit, without_quiet: true };
+    if (!range) return this.#rowNeedsRange || this.wanted > 0 ? { request } : undefined;
+    if (range.cursor < latest) return { request: { limit: CATCH_UP, after: range.cursor } };
+    const hasEnough = !this.#rowNeedsRange && range.entries.filter(isVisible).length >= this.wanted;
+    if (range.older !== null && !this.#isFull(range) && !hasEnough) {
+      return { request: { ...request, before: range.older } };
+    }
+    return this.#fill(range, 'reactionsFrom') ?? this.#fill(range, 'eventsFrom');
   }
 
   /** Ignores a page that no longer joins the range. */
-  takePage(request: PageRequest, page: Page): void {
-    const { data } = this;
-    const { range } = data;
-    const added = page.messages.map(toEntry);
-    const entries = merge(range?.entries ?? [], added);
-    const removals = added.filter(isRemoval);
-    this.#replaceNewest(merge(data.newest, removals));
-    if (!range) {
-      if (!request.after && !request.before) {
-        data.range = { entries, cursor: page.upto ?? data.latest, older: page.next };
-      }
-    } else if (request.before === range.older) {
-      data.range = { ...range, entries, older: page.next };
-    } else if (request.after === range.cursor) {
-      const isShown = this.wanted > 0 && range.entries.some(isVisible);
-      const hasMore = page.next !== null && page.messages.length >= request.limit;
-      const isTooFarBehind = hasMore && (!isShown || this.#isFull({ ...range, entries }));
-      if (page.gap || isTooFarBehind) {
-        if (isShown) this.outdated ??= merge(range.entries, removals);
-        data.range = undefined;
-        data.isUncertain = true;
-      } else {
-        data.range = { ...range, entries, cursor: later(range.cursor, page.next ?? page.upto) };
-      }
-    }
-    // Some of the messages that the row has counted may have expired since.
-    const reachesMarker = !request.after && (page.next ?? '') <= data.read;
-    data.isUncertain ||= data.unread > 0 && reachesMarker;
+  takePage({ request, fills }: Need, page: Page): void {
+    if (fills) this.#takeFill(fills, page);
+    else this.#extend(request, page);
     this.#settle();
   }
 
   /** Takes the broker's final refusal of a page. */
-  takeRefusal(request: PageRequest): void {
+  takeRefusal({ request, fills }: Need): void {
     this.outdated = undefined;
-    if (request.after) this.data.range = undefined;
+    if (request.after && !fills) this.data.range = undefined;
   }
 
   expire(now: number): void {
@@ -305,9 +360,103 @@ export class Copy {
     this.#replaceNewest(unexpired(data.newest, now));
     this.outdated &&= unexpired(this.outdated, now);
     data.range &&= { ...data.range, entries: unexpired(data.range.entries, now) };
+    if (data.mutedUntil && data.mutedUntil <= now) data.mutedUntil = undefined;
     data.expired = Math.max(data.expired ?? 0, now);
     data.isUncertain ||= data.unread > 0;
     this.#settle();
+  }
+
+  #settingsAfter(marks: Marks): Pick<ChatSummary, 'mutedUntil' | 'private'> {
+    const { data } = this;
+    const { muted_until_ms: mutedUntil = data.mutedUntil, private: text = data.private } = marks;
+    return { mutedUntil: mutedUntil || undefined, private: text || undefined };
+  }
+
+  #extend(request: PageRequest, page: Page): void {
+    const { data } = this;
+    const { range } = data;
+    const added = page.messages.map(toEntry);
+    const entries = merge(range?.entries ?? [], added);
+    const removals = added.filter(isRemoval);
+    this.#replaceNewest(merge(data.newest, removals));
+    this.#passed += added.filter(isQuiet).length;
+    if (!request.after) {
+      const others = added.filter((entry) => !isVisible(entry));
+      this.#pageLimit = Math.min(PAGE + 2 * others.length, 1000);
+    }
+    const lackingQuiet = (horizon: string): Horizons | undefined =>
+      page.isFiltered
+        ? {
+            reactionsFrom: later(horizon, range?.reactionsFrom),
+            eventsFrom: later(horizon, range?.eventsFrom),
+          }
+        : undefined;
+    if (!range) {
+      if (!request.after && !request.before) {
+        const cursor = page.upto ?? data.latest;
+        data.range = { entries, cursor, older: page.next, ...lackingQuiet(justAfter(cursor)) };
+      }
+    } else if (request.before === range.older) {
+      data.range = { ...range, entries, older: page.next, ...lackingQuiet(request.before) };
+    } else if (request.after === range.cursor) {
+      const isShown = this.wanted > 0 && range.entries.some(isVisible);
+      const hasMore = page.next !== null && page.messages.length >= request.limit;
+      const hasReadEnough = this.#passed >= QUIET_MAX || this.#isFull({ ...range, entries });
+      if (page.gap || (hasMore && (!isShown || hasReadEnough))) {
+        if (isShown) this.outdated ??= merge(range.entries, removals);
+        data.range = undefined;
+        data.isUncertain = true;
+        this.#passed = 0;
+      } else {
+        data.range = { ...range, entries, cursor: later(range.cursor, page.next ?? page.upto) };
+      }
+    }
+    // Some of the messages that the row has counted may have expired since.
+    const reachesMarker = !request.after && (page.next ?? '') <= data.read;
+    data.isUncertain ||= data.unread > 0 && reachesMarker;
+  }
+
+  /** The page that continues the loading of one kind of quiet entries, if that is due. */
+  #fill(range: Range, kind: keyof Horizons): Need | undefined {
+    const { entries, older, cursor, [kind]: horizon = '' } = range;
+    const isForEvents = kind === 'eventsFrom';
+    if (horizon <= (older ?? '') || !(isForEvents ? this.wantsEvents : this.wanted > 0)) {
+      return undefined;
+    }
+    const loaded = entries.filter((entry) => entry.id >= horizon && isQuiet(entry));
+    const isFull = isForEvents
+      ? loaded.filter(isEvent).length >= EVENTS_MAX
+      : loaded.length >= QUIET_MAX;
+    if (isFull) return undefined;
+    // Only a forward page ends with the range. If one does not suffice, the newest must come first.
+    const start = older ? { after: older } : { from: 0 };
+    const request = {
+      limit: QUIET_PAGE,
+      ...before(horizon),
+      ...(!this.#isCrowded && start),
+      // No filter selects all events.
+      ...(!isForEvents && { amends_upto: cursor }),
+    };
+    return { request, fills: { kind, horizon } };
+  }
+
+  #takeFill({ kind, horizon }: NonNullable<Need['fills']>, page: Page): void {
+    const { data } = this;
+    const { range } = data;
+    if (range?.[kind] !== horizon) return;
+    const older = range.older ?? '';
+    const wasCrowded = this.#isCrowded;
+    const next = page.next ?? '';
+    this.#isCrowded = next > older;
+    if (this.#isCrowded && !wasCrowded) return;
+    const added = page.messages
+      .map(toEntry)
+      .filter((entry) => isQuiet(entry) && entry.id >= older && entry.id <= range.cursor);
+    data.range = {
+      ...range,
+      entries: merge(range.entries, added),
+      [kind]: next > older ? next : '',
+    };
   }
 
   get #limit(): number {
@@ -332,10 +481,17 @@ export class Copy {
   }
 
   #isFull({ entries }: Range): boolean {
+    // A broker without filters sends all reactions, and only an open chat is worth that.
+    const isBuried = this.wanted === 0 && this.#passed >= QUIET_MAX;
     return (
-      entries.length >= this.#limit * ENTRIES_PER_MESSAGE ||
+      isBuried ||
+      entries.filter((entry) => !isQuiet(entry)).length >= this.#limit * ENTRIES_PER_MESSAGE ||
       entries.filter(isVisible).length >= this.#limit
     );
+  }
+
+  get #rowNeedsRange(): boolean {
+    return this.data.isUncertain || !!this.data.lacksMessages;
   }
 
   #isUnread(entry: Entry): boolean {
@@ -355,9 +511,11 @@ export class Copy {
     const { data } = this;
     const { range } = data;
     if (!range) return;
-    if (data.isUncertain && range.cursor >= data.latest) this.#correctRow(range);
-    data.range = trimmed(range, this.#limit);
-    if (!this.nextRequest) this.outdated = undefined;
+    if (this.#rowNeedsRange && range.cursor >= data.latest) this.#correctRow(range);
+    data.range = trimmed(range, this.#limit, this.wantsEvents);
+    if (this.need) return;
+    this.outdated = undefined;
+    this.#passed = 0;
   }
 
   /** Recounts the row from the range, unless that is too short and can still grow. */
@@ -370,6 +528,8 @@ export class Copy {
     const hasNewest = newest.length > 0;
     const isComplete = range.older === null || (hasNewest && (reachesMarker || exceedsCount));
     if (!isComplete && !this.#isFull(range)) return;
+    data.lacksMessages = false;
+    if (!isComplete && !data.isUncertain) return;
     // A page can be ahead of the live messages, which must not count again.
     data.latest = later(data.latest, range.entries.at(-1)?.id);
     data.unread = Math.min(unread.length, COUNT_MAX);
@@ -380,13 +540,13 @@ export class Copy {
   }
 }
 
-function trimmed(range: Range, messages: number): Range {
-  const oldestShown = range.entries.filter(isVisible).at(-messages);
-  const start = Math.max(
-    oldestShown ? range.entries.indexOf(oldestShown) : 0,
-    range.entries.length - messages * ENTRIES_PER_MESSAGE,
+function trimmed(range: Range, messages: number, keepsEvents: boolean): Range {
+  const others = range.entries.filter((entry) => !isQuiet(entry));
+  const start = later(
+    others.filter(isVisible).at(-messages)?.id ?? '',
+    others.at(-messages * ENTRIES_PER_MESSAGE)?.id,
   );
-  const oldest = range.entries[start];
-  if (start === 0 || !oldest) return range;
-  return { ...range, entries: range.entries.slice(start), older: oldest.id };
+  const entries = range.entries.filter((entry) => entry.id >= start);
+  const older = entries.length < range.entries.length ? start : range.older;
+  return withBoundedQuiet({ ...range, entries, older }, keepsEvents);
 }

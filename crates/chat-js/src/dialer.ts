@@ -20,9 +20,10 @@ export interface Access {
   readonly user: string;
   /**
    * Returns a token or a password for the client id, which is the user's name, a hyphen and 16
-   * hexadecimal digits. It is called again when the broker refuses the token.
+   * hexadecimal digits. It is called again when the broker refuses the token. Null means that the
+   * login has ended, and closes the client with the error `logged_out`.
    */
-  readonly getToken: (clientId: string) => string | Promise<string>;
+  readonly getToken: (clientId: string) => string | null | Promise<string | null>;
   /** Further options of MQTT.js, such as `ca` or `keepalive`. */
   readonly mqtt?: IClientOptions;
 }
@@ -36,6 +37,8 @@ export interface Events extends Receiver {
   /** Called before the link has opened. */
   dialing(link: Link): void;
   lost(reason: ChatError): void;
+  /** Called when the next attempt begins to wait for a timer. */
+  delayed(): void;
 }
 
 export class Dialer {
@@ -45,6 +48,8 @@ export class Dialer {
   #token?: string;
   #link?: Link;
   #pause = new AbortController();
+  /** The number of further attempts that follow a failure at once. */
+  #hurried = 0;
 
   constructor(access: Access, events: Events) {
     this.#access = access;
@@ -64,6 +69,7 @@ export class Dialer {
       this.#link?.close(new ChatError('closed', 'the client is closed'));
       this.wake();
     });
+    this.#hurried = 0;
     let failures = 0;
     for (let turn = Math.floor(Math.random() * urls.length); !signal.aborted; turn++) {
       this.#pause = new AbortController();
@@ -76,9 +82,18 @@ export class Dialer {
       const mayHaveExpired = reason.code === 'not_authorized' && (hadToken || lasted >= 0);
       this.#events.lost(mayHaveExpired ? new ChatError('offline', reason.message) : reason);
       failures = lasted > STABLE_MS ? 0 : failures + 1;
+      if (this.#hurried-- > 0) continue;
+      this.#events.delayed();
       const failedRounds = Math.floor(failures / urls.length);
       await sleep(backoff(failedRounds), this.#pause.signal);
     }
+  }
+
+  /** Ends all waits for retries, and tries each address, and a new token, without waiting. */
+  hurry(): void {
+    this.#hurried = this.#access.urls.length;
+    this.#pause.abort();
+    this.#link?.hurry();
   }
 
   /** Ends the wait before the next attempt, or checks the open connection. */
@@ -122,6 +137,7 @@ export class Dialer {
       );
       timeout.catch(() => undefined);
       const token: unknown = await Promise.race([this.#access.getToken(clientId), timeout]);
+      if (token === null) throw new ChatError('logged_out', 'the login has ended');
       if (typeof token !== 'string') throw new Error('it must return a string');
       return token;
     } catch (error) {

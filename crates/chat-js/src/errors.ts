@@ -5,6 +5,7 @@
 export type ErrorCode =
   | 'bad_request'
   | 'closed'
+  | 'logged_out'
   | 'no_history'
   | 'not_authorized'
   | 'not_enabled'
@@ -45,3 +46,7 @@ export function toChatError(error: unknown, code: ErrorCode, context: string): C
 /** Whether the same request can succeed later on the same connection. */
 export const isTemporary = (error: unknown): boolean =>
   error instanceof ChatError && ['rate_limited', 'unavailable'].includes(error.code);
+
+/** Whether the same read may succeed on the next connection. */
+export const isInterruption = (error: unknown): boolean =>
+  error instanceof ChatError && ['offline', 'closed'].includes(error.code);

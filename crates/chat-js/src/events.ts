@@ -59,22 +59,20 @@ export async function sendEvent(
 }
 
 /**
- * The published events since the oldest of `chat.messages`, oldest first. Returns the same object
- * for the same chat.
+ * The published events since the oldest of `chat.messages`, oldest first, and at most 20,000. From
+ * the first call on, the chat reads all its reactions to find them. Returns the same object for the
+ * same chat.
  */
 export function eventsOf(chat: Chat): State<readonly ChatEvent[]> {
   const known = states.get(chat);
   if (known) return known;
-  const { host, topic } = chat as ChatHandle;
-  const state = new Derived<readonly ChatEvent[]>(() => {
-    const copy = host.copy(topic);
-    if (!copy) return [];
-    const entries = copy.outdated ?? copy.data.range?.entries ?? [];
-    return toEvents(copy.uncleared(entries));
-  });
+  const handle = chat as ChatHandle;
+  const { host, topic } = handle;
+  const state = new Derived<readonly ChatEvent[]>(() => toEvents(host.copy(topic)?.events ?? []));
   host.observers.add((changed) => {
     if (changed === chat) state.invalidate();
   });
   states.set(chat, state);
+  handle.loadEvents();
   return state;
 }

@@ -2,13 +2,14 @@
 // has no I/O and no clock.
 
 import { EDITS, type Entry, EVENT_TARGET, REACTS_TO } from './protocol.js';
+import { type Horizons, withBoundedQuiet } from './quiet.js';
 import { isRemoval, isVisible, merge } from './timeline.js';
 
 /** Beyond this, loading messages at one end drops as many at the other. */
-const MESSAGES_MAX = 1000;
+export const MESSAGES_MAX = 1000;
 const AMENDMENTS_MAX = 20_000;
 
-export interface Excerpt {
+export interface Excerpt extends Horizons {
   readonly entries: readonly Entry[];
   /** History continues before this id. It is null if the excerpt has the oldest message. */
   readonly older: string | null;
@@ -41,34 +42,33 @@ export function keepOldest(excerpt: Excerpt, max = MESSAGES_MAX): Excerpt {
   const shown = excerpt.entries.filter(isVisible);
   const last = shown.length > max ? shown[max - 1] : undefined;
   return {
-    ...excerpt,
-    entries: withAmendments(shown.slice(0, max), excerpt.entries),
+    ...withAmendments(shown.slice(0, max), excerpt),
     newer: last?.id ?? excerpt.newer,
   };
 }
 
-export function keepNewest(excerpt: Excerpt, max = MESSAGES_MAX): Excerpt {
+export function keepNewest(excerpt: Excerpt): Excerpt {
   const shown = excerpt.entries.filter(isVisible);
-  const first = shown.length > max ? shown.at(-max) : undefined;
+  const first = shown.length > MESSAGES_MAX ? shown.at(-MESSAGES_MAX) : undefined;
   return {
-    ...excerpt,
-    entries: withAmendments(shown.slice(-max), excerpt.entries),
+    ...withAmendments(shown.slice(-MESSAGES_MAX), excerpt),
     older: first?.id ?? excerpt.older,
   };
 }
 
 /**
- * Adds the entries that amend the shown messages. Each message keeps its latest edit, however many
- * reactions follow. Removals are dropped, because they have been applied and no page is in flight.
+ * Keeps the shown messages, and the entries that amend them. Each message keeps its latest edit,
+ * however many reactions follow. Removals are dropped, because they have been applied and no page is in flight.
  */
-function withAmendments(shown: readonly Entry[], entries: readonly Entry[]): Entry[] {
+function withAmendments(shown: readonly Entry[], excerpt: Excerpt): Excerpt {
   const ids = new Set<string | undefined>(shown.map((entry) => entry.id));
   const isAmendment = (entry: Entry): boolean => {
     const { properties } = entry;
     const target = properties[EDITS] ?? properties[REACTS_TO] ?? properties[EVENT_TARGET];
     return !isVisible(entry) && !isRemoval(entry) && ids.has(target);
   };
-  const amendments = entries.filter(isAmendment);
+  const amendments = excerpt.entries.filter(isAmendment);
   const latestEdits = new Map(amendments.map((entry) => [entry.properties[EDITS], entry]));
-  return merge(shown, [...latestEdits.values(), ...amendments.slice(-AMENDMENTS_MAX)]);
+  const entries = merge(shown, [...latestEdits.values(), ...amendments.slice(-AMENDMENTS_MAX)]);
+  return withBoundedQuiet({ ...excerpt, entries }, true);
 }

@@ -4,9 +4,8 @@
 import type { Chat, ChatHandle } from './chat.js';
 import type { ChatClient } from './client.js';
 import type { Copy } from './copy.js';
-import { ChatError } from './errors.js';
-import { type Entry, later } from './protocol.js';
-import { isInterruption, type Part, readCopy, readPage } from './reader.js';
+import { ChatError, isInterruption } from './errors.js';
+import { type Entry, later, type Part } from './protocol.js';
 
 const LIMIT = 200;
 
@@ -18,6 +17,8 @@ interface Progress {
 export class Feed<T extends { readonly id: string }> {
   readonly #client: ChatClient;
   readonly #prefix: string;
+  /** Set if the listener gets quiet entries. */
+  readonly #quiet?: 'eventsFrom';
   readonly #select: (entries: Entry[]) => T[];
   readonly #listener: (item: T, chat: Chat) => void;
   readonly #chats = new Map<string, Progress>();
@@ -27,7 +28,7 @@ export class Feed<T extends { readonly id: string }> {
 
   constructor(
     client: ChatClient,
-    kind: string,
+    kind: 'messages' | 'events',
     select: (entries: Entry[]) => T[],
     listener: (item: T, chat: Chat) => void,
   ) {
@@ -37,6 +38,7 @@ export class Feed<T extends { readonly id: string }> {
     const { cache, cursors, observers } = client.host;
     this.#client = client;
     this.#prefix = `${kind}/`;
+    if (kind === 'events') this.#quiet = 'eventsFrom';
     this.#select = select;
     this.#listener = listener;
     const stored = [...cursors.ids].filter(([key]) => key.startsWith(this.#prefix));
@@ -82,7 +84,7 @@ export class Feed<T extends { readonly id: string }> {
     progress.cursor = isFromOtherCluster ? joined : later(progress.cursor, joined);
     const newestId = later(latest, range?.entries.at(-1)?.id);
     if (progress.isReading || progress.cursor >= newestId) return;
-    const part = readCopy(copy, progress.cursor);
+    const part = copy.read(progress.cursor, this.#quiet);
     if (part) this.#pass(chat, progress, part);
     else this.#read(chat, copy, progress);
   };
@@ -98,7 +100,7 @@ export class Feed<T extends { readonly id: string }> {
     const after = progress.cursor;
     progress.isReading = true;
     try {
-      const part = await readPage(chat, { after, limit: LIMIT });
+      const part = await chat.readPage({ after, limit: LIMIT, without_quiet: !this.#quiet });
       this.#pass(chat, progress, part);
     } catch (error) {
       if (!isInterruption(error)) {

@@ -1,5 +1,5 @@
-// The main entry point. `timeline`, `copy`, `cache`, `roster` and `excerpt` have the rules and no
-// I/O; the other modules connect them to the broker and the store.
+// The main entry point. `timeline`, `quiet`, `copy`, `cache`, `roster` and `excerpt` have the rules
+// and no I/O; the other modules connect them to the broker and the store.
 
 export { bytesOf } from './bytes.js';
 export type { Chat, ChatStatus, Payload, SendOptions } from './chat.js';
@@ -8,7 +8,7 @@ export type { ChatSummary } from './copy.js';
 export { ChatError, type ErrorCode } from './errors.js';
 export { indexedDbStore } from './indexeddb.js';
 export type { Outgoing, Sending } from './outbox.js';
-export type { Member } from './roster.js';
+export { type Member, unreadBy } from './roster.js';
 export type { State } from './state.js';
 export { memoryStore, type Store } from './store.js';
 export type { Message, Reaction } from './timeline.js';

@@ -10,7 +10,15 @@ import mqtt, {
 } from 'mqtt';
 import { fromBase64, toUtf8 } from './bytes.js';
 import { ChatError, type ErrorCode, isTemporary } from './errors.js';
-import { type Entry, MENTION, MENTIONS_MAX, type Notice, type Properties } from './protocol.js';
+import {
+  type Entry,
+  MENTION,
+  MENTIONS_MAX,
+  type Notice,
+  type Page,
+  type PageRequest,
+  type Properties,
+} from './protocol.js';
 import { backoff, sleep } from './time.js';
 
 const CONNECT_WITHIN_MS = 10_000;
@@ -59,6 +67,8 @@ export interface RequestOptions<T> {
   readonly canWait?: () => boolean;
   /** A marker at QoS 0 is cheaper for the broker, which answers it later. */
   readonly isMarker?: boolean;
+  /** Called whenever the request begins to wait for a retry. */
+  readonly onDelay?: () => void;
 }
 
 interface Answer {
@@ -81,6 +91,10 @@ export class Link {
   readonly #acks = new Map<number | undefined, Puback>();
   readonly #answers = new Map<number | undefined, (answer: Answer) => void>();
   readonly #queue: { start: () => void; canWait?: () => boolean }[] = [];
+  /** Aborted to end the waits for retries. */
+  #delays = new AbortController();
+  /** A broker has no filters for pages before data format 8. */
+  #hasFilters = true;
   #freeSlots = IN_FLIGHT_MAX;
   #packetMax = Infinity;
   #requests = 0;
@@ -131,6 +145,7 @@ export class Link {
     if (!this.isOpen) return;
     this.#reason = reason;
     this.#end.abort();
+    this.#delays.abort();
     for (const reject of this.#waiting) reject(reason);
     this.#client.end(true);
   }
@@ -147,15 +162,23 @@ export class Link {
     if (this.#packets === packets) this.close(new ChatError('offline', 'no answer to a ping'));
   }
 
+  /** Repeats the tasks that wait for a retry now. */
+  hurry(): void {
+    if (!this.isOpen) return;
+    this.#delays.abort();
+    this.#delays = new AbortController();
+  }
+
   /** Repeats the task while it fails for a temporary reason. */
-  async retry<T>(task: () => Promise<T>): Promise<T> {
+  async retry<T>(task: () => Promise<T>, onDelay?: () => void): Promise<T> {
     for (let failures = 0; ; failures++) {
       try {
         return await task();
       } catch (error) {
         if (!isTemporary(error)) throw error;
       }
-      await sleep(backoff(failures), this.#end.signal);
+      onDelay?.();
+      await sleep(backoff(failures), this.#delays.signal);
       if (!this.isOpen) throw this.#reason;
     }
   }
@@ -179,9 +202,26 @@ export class Link {
 
   /** Repeats a request until it gets an answer or a final error. */
   request<T>(topic: string, body: object, options: RequestOptions<T> = {}): Promise<T> {
-    return this.retry(() =>
-      this.#withSlot(() => this.#request(topic, body, options), options.canWait),
+    return this.retry(
+      () => this.#withSlot(() => this.#request(topic, body, options), options.canWait),
+      options.onDelay,
     );
+  }
+
+  /** Requests a page of history. It is unfiltered if the broker has no filters. */
+  async page(chat: string, request: PageRequest, options?: RequestOptions<Page>): Promise<Page> {
+    const send = (body: PageRequest): Promise<Page> =>
+      this.request(`$history/${chat}`, body, options);
+    const { without_quiet: withoutQuiet, property, ...unfiltered } = request;
+    if (!this.#hasFilters || !(withoutQuiet || property)) return send(unfiltered);
+    try {
+      return { ...(await send(request)), isFiltered: true };
+    } catch (error) {
+      if (!['bad_request', 'not_enabled'].includes((error as ChatError).code)) throw error;
+    }
+    const page = await send(unfiltered);
+    this.#hasFilters = false;
+    return page;
   }
 
   /** Sends a request at QoS 0, without waiting for its answer. */

@@ -4,9 +4,13 @@
 import type { Cache } from './cache.js';
 import { Copy, type CopyData } from './copy.js';
 import { randomName } from './random.js';
-import type { Store } from './store.js';
+import { Lease, type Store } from './store.js';
+
+/** Rises when copies gain fields, which only a whole list brings. 0.6.0 writes none. */
+const VERSION = 1;
 
 interface ListRecord {
+  version?: number;
   sync?: string;
   created: number;
   /**
@@ -23,6 +27,7 @@ export class Mirror {
   readonly #store: Store;
   readonly #prefix: string;
   readonly #signal: AbortSignal;
+  readonly #lease: Lease;
   readonly #report: (error?: unknown) => void;
   /** The topics whose records differ from the cache. */
   #changed = new Set<string>();
@@ -43,6 +48,7 @@ export class Mirror {
     this.#store = store;
     this.#prefix = prefix;
     this.#signal = signal;
+    this.#lease = new Lease(store, prefix, signal);
     this.#report = report;
   }
 
@@ -53,12 +59,17 @@ export class Mirror {
   async start(): Promise<void> {
     const { list, chats } = await this.#load();
     for (const data of chats) this.#cache.copies.set(data.topic, new Copy(this.#cache.user, data));
-    this.#cache.sync = list?.count === chats.length ? list.sync : undefined;
+    const isWhole = list?.version === VERSION && list.count === chats.length;
+    this.#cache.sync = isWhole ? list.sync : undefined;
     this.#cache.created = list?.created ?? Infinity;
     this.#revision = list?.revision;
-    this.#takeOver().catch((error: unknown) => {
-      if (!this.#signal.aborted) this.#report(error);
-    });
+    this.claim();
+  }
+
+  /** Stops writing until this tab has got the lock, or has got it again. */
+  claim(): void {
+    this.#isWriter = false;
+    this.#takeOver().catch(this.#report);
   }
 
   /**
@@ -78,8 +89,9 @@ export class Mirror {
   }
 
   async #takeOver(): Promise<void> {
-    await this.#store.lock(this.#prefix, this.#signal);
-    const { list, chats } = await this.#load();
+    const stored = await this.#lease.acquire(() => this.#load());
+    if (!stored) return;
+    const { list, chats } = stored;
     this.#isWriter = true;
     const isUnchanged = list?.revision === this.#revision;
     const storedTopics = chats.map((data) => data.topic);
@@ -94,16 +106,22 @@ export class Mirror {
   }
 
   async #save(): Promise<void> {
-    if (this.#signal.aborted) return;
+    this.#isQueued = false;
+    if (this.#signal.aborted || !this.#isWriter) return;
     const { copies, sync, created } = this.#cache;
     const topics = this.#changed;
     this.#changed = new Set();
-    this.#isQueued = false;
     const records = new Map<string, unknown>();
     for (const topic of topics) {
       records.set(`${this.#prefix}chat/${topic}`, copies.get(topic)?.stored);
     }
-    const list: ListRecord = { sync, created, count: copies.size, revision: randomName() };
+    const list: ListRecord = {
+      version: VERSION,
+      sync,
+      created,
+      count: copies.size,
+      revision: randomName(),
+    };
     records.set(`${this.#prefix}list`, created === Infinity ? undefined : list);
     try {
       await this.#store.save(records);

@@ -1,8 +1,8 @@
 // The messages and marks that the broker has not confirmed. Each message is stored before it is
 // sent, and published once.
 //
-// Each chat has a queue for messages, and one for marks. A client owns its records under a lock,
-// and adopts those of another client when that client's lock is free.
+// Each chat has queues for its messages, its private text, and its other marks. A client owns its
+// records under a lock, and adopts those of another client when that one's lock is free.
 
 import { ChatError, type ErrorCode, toChatError } from './errors.js';
 import type { Link, Publication } from './link.js';
@@ -19,7 +19,7 @@ import {
 } from './protocol.js';
 import { randomName } from './random.js';
 import { type Attempt, findPublished } from './search.js';
-import type { Store } from './store.js';
+import { Lease, type Store } from './store.js';
 import { listenersOf, throwIfAborted } from './time.js';
 import { ownProperties } from './timeline.js';
 
@@ -76,7 +76,7 @@ export interface Environment {
   changed(topic: string): void;
   isPaused(): boolean;
   /** Resolves when the broker has accepted or refused them, and rejects if the connection ends. */
-  sendMarks(link: Link, topic: string, marks: Marks): Promise<void>;
+  sendMarks(link: Link, topic: string, marks: Marks, onDelay: () => void): Promise<void>;
   /** Called after each write in the background, with its error if it has failed. */
   report(error?: unknown): void;
 }
@@ -85,6 +85,9 @@ export class Outbox {
   readonly #environment: Environment;
   /** The prefix of this outbox's records, and the name of its lock. */
   readonly #owner: string;
+  readonly #lease: Lease;
+  /** Nothing is sent without the lock, because another client may then adopt it. */
+  #isOwner = false;
   /** Resolves when the writes so far have ended. */
   saved?: Promise<unknown>;
   #items: Item[] = [];
@@ -101,12 +104,15 @@ export class Outbox {
   readonly #claims = new Map<string, AbortController>();
   #lastTime = 0;
   #connection?: { link: Link; busy: Set<string> };
+  /** The queues that have had to wait for a retry. */
+  readonly #delayed = new Set<string>();
 
   constructor(environment: Environment) {
     this.#environment = environment;
     // The prefix is `outbox2/` because 0.5.0 reads `outbox/`, and would publish marks and binary
     // messages as empty texts.
     this.#owner = `${environment.prefix}2/${randomName()}/`;
+    this.#lease = new Lease(environment.store, this.#owner, environment.signal);
     listenersOf(environment.signal).add(() => {
       for (const claim of this.#claims.values()) claim.abort();
       for (const { reject } of this.#promises.values()) {
@@ -115,8 +121,24 @@ export class Outbox {
     });
   }
 
+  /**
+   * Gets the lock. Call it again if that may have been lost: the items that another client has
+   * adopted meanwhile then leave this outbox.
+   */
   async start(): Promise<void> {
-    await this.#environment.store.lock(this.#owner, this.#environment.signal);
+    this.#isOwner = false;
+    for (const claim of this.#claims.values()) claim.abort();
+    const adopted = await this.#lease.acquire(async () => {
+      const items = this.#items.filter((item) => !this.#published.has(item.key));
+      const records = await this.#environment.store.load(this.#owner);
+      return items.filter((item) => !records.has(this.#owner + item.key));
+    });
+    if (!adopted) return;
+    for (const item of adopted) {
+      this.#remove(item, new ChatError('closed', 'another page has taken over the message'));
+    }
+    this.#isOwner = true;
+    this.#sendAll();
   }
 
   /** Oldest first. */
@@ -147,8 +169,17 @@ export class Outbox {
     return Object.assign({}, ...items.map((item) => item.marks)) as Marks;
   }
 
-  get isDrained(): boolean {
-    return this.#firsts.length === 0;
+  /** Whether nothing more will be sent, unless a timer starts a retry. */
+  get isIdle(): boolean {
+    const firsts = this.#firsts;
+    const delayed = firsts.filter((item) => this.#delayed.has(queueOf(item)));
+    const blocksOthers = delayed.length > 0 && firsts.some(this.#needsOtherId);
+    return delayed.length === firsts.length || blocksOthers;
+  }
+
+  /** Call it when the waits for retries are cut short. */
+  forgetDelays(): void {
+    this.#delayed.clear();
   }
 
   /** Replaces the chat's unsent marks of the same kind. */
@@ -279,8 +310,11 @@ export class Outbox {
     return [...oldestByQueue.values()].reverse();
   }
 
+  readonly #needsOtherId = ({ attempt }: Item): boolean =>
+    !!attempt && attempt.clientId !== this.#connection?.link.clientId;
+
   #sendAll(): void {
-    if (!this.#connection?.link.isOpen) return;
+    if (!this.#isOwner || !this.#connection?.link.isOpen) return;
     const { link, busy } = this.#connection;
     const neededId = this.clientId ?? link.clientId;
     if (neededId !== link.clientId) {
@@ -289,18 +323,17 @@ export class Outbox {
       );
       return;
     }
-    const needsOtherId = ({ attempt }: Item): boolean =>
-      !!attempt && attempt.clientId !== link.clientId;
     // While a message needs another client id, no new message starts. Otherwise the client might
     // never get to change its id.
-    const holdsNewItems = this.#firsts.some(needsOtherId);
+    const holdsNewItems = this.#firsts.some(this.#needsOtherId);
     for (const item of this.#firsts) {
       const queue = queueOf(item);
-      const mustWait = item.attempt ? needsOtherId(item) : holdsNewItems;
+      const mustWait = item.attempt ? this.#needsOtherId(item) : holdsNewItems;
       if (busy.has(queue) || mustWait) continue;
       busy.add(queue);
       this.#send(link, item).then(() => {
         busy.delete(queue);
+        this.#delayed.delete(queue);
         this.#changed(item);
       });
     }
@@ -308,15 +341,19 @@ export class Outbox {
 
   async #send(link: Link, item: Item): Promise<void> {
     const { topic, key, attempt: earlier } = item;
+    const onDelay = (): void => {
+      this.#delayed.add(queueOf(item));
+      this.#changed(item);
+    };
     try {
       if (item.marks) {
-        await this.#environment.sendMarks(link, topic, item.marks);
+        await this.#environment.sendMarks(link, topic, item.marks, onDelay);
         this.#remove(item, undefined);
         return;
       }
       let id: string | undefined;
       if (earlier) {
-        id = await findPublished(link, this.#environment.user, item, earlier);
+        id = await findPublished(link, this.#environment.user, item, earlier, onDelay);
       } else {
         item.attempt = {
           clientId: link.clientId,
@@ -329,7 +366,7 @@ export class Outbox {
         // The item may have been discarded or confirmed meanwhile.
         if (!this.#items.includes(item)) return undefined;
         return link.publish({ ...item, properties: { ...item.properties, [KEY]: key } });
-      });
+      }, onDelay);
       if (!id || !this.#items.includes(item)) {
         this.#remove(item, id);
         return;
@@ -390,7 +427,7 @@ export class Outbox {
       this.#claims.set(owner, claim);
       this.#adopt(owner, claim.signal)
         .catch((error: unknown) => {
-          if (!signal.aborted) report(error);
+          if (!claim.signal.aborted) report(error);
         })
         .finally(() => {
           this.#claims.delete(owner);
@@ -420,7 +457,11 @@ export class Outbox {
   }
 }
 
-const queueOf = ({ topic, marks }: Item): string => (marks ? `$chats/${topic}` : topic);
+function queueOf({ topic, marks }: Item): string {
+  if (!marks) return topic;
+  // A broker that is short of memory delays a private text, which must not delay the markers.
+  return 'private' in marks ? `$private/${topic}` : `$chats/${topic}`;
+}
 
 function kindOf(properties: Properties): Outgoing['kind'] {
   if (EDITS in properties) return 'edit';

@@ -35,6 +35,10 @@ export interface PageRequest {
   limit: number;
   before?: string;
   after?: string;
+  from?: number;
+  amends_upto?: string;
+  without_quiet?: boolean;
+  property?: readonly [name: string, value: string];
 }
 
 export interface Page {
@@ -42,11 +46,14 @@ export interface Page {
   next: string | null;
   upto: string | null;
   gap: boolean;
+  /** The client sets this if the broker has applied `without_quiet` or `property`. */
+  isFiltered?: boolean;
 }
 
 export interface Row {
   topic: string;
   joined: string;
+  joined_at_ms?: number;
   scope: string;
   latest: string | null;
   read: string;
@@ -56,6 +63,9 @@ export interface Row {
   newest: HistoryMessage | null;
   newest_edit: HistoryMessage | null;
   muted_until_ms: number | null;
+  publish?: boolean;
+  data?: string;
+  private?: string;
   incomplete?: boolean;
   gap?: boolean;
   upto: string | null;
@@ -75,23 +85,33 @@ export interface Marks {
   read?: string;
   clear?: string;
   muted_until_ms?: number | null;
+  private?: string | null;
+}
+
+export interface WatchedMember {
+  user: string;
+  joined?: string;
+  read: string | null;
+  online?: boolean | null;
 }
 
 export interface WatchAnswer {
-  members: { user: string; read: string | null; online?: boolean | null }[];
+  members: WatchedMember[];
   more: boolean;
 }
 
 export type MemberNotice = { topic: string; user: string } & (
   | { event: 'member_read'; read: string }
-  | { event: 'member_joined'; read: string | null; online?: boolean | null }
+  | ({ event: 'member_joined' } & WatchedMember)
   | { event: 'member_left' }
   | { event: 'presence'; online: boolean | null }
   | { event: 'typing' }
 );
 
 export type Notice =
-  MemberNotice | ({ topic: string; event: 'read' | 'muted' | 'joined' | 'left' | 'stale' } & Marks);
+  | MemberNotice
+  | { topic: string; event: 'read'; read: string }
+  | { topic: string; event: 'muted' | 'updated' | 'joined' | 'left' | 'stale' };
 
 /** A message of any kind, from a page or live. */
 export interface Entry {
@@ -105,6 +125,14 @@ export interface Entry {
   readonly properties: Properties;
   /** By the broker's clock, in Unix milliseconds. */
   readonly expires: number | undefined;
+}
+
+/** A part of a chat's history, oldest first. */
+export interface Part {
+  readonly entries: Entry[];
+  readonly next: string | null;
+  /** For a forward page: nothing is missing up to this id. */
+  readonly cursor: string;
 }
 
 export function toEntry(message: HistoryMessage): Entry {

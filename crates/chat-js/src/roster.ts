@@ -1,6 +1,7 @@
 // The members of a watched chat. There is no I/O and no clock.
 
-import { later, type MemberNotice, type WatchAnswer } from './protocol.js';
+import { later, type MemberNotice, type WatchAnswer, type WatchedMember } from './protocol.js';
+import type { Message } from './timeline.js';
 
 const TYPING_SHOWN_MS = 5000;
 /** A watch names up to 1,000 members. Others appear with their first receipt, up to this total. */
@@ -8,6 +9,8 @@ const MEMBERS_MAX = 2000;
 
 export interface Member {
   readonly user: string;
+  /** The id at which the membership began. It is undefined if the broker has not named it. */
+  readonly joined: string | undefined;
   /** The member has read all messages up to this id. It is undefined before the first marker. */
   readonly read: string | undefined;
   /** Undefined if that is not known, or the broker does not have `cluster.chat_presence`. */
@@ -15,7 +18,15 @@ export interface Member {
   readonly typing: boolean;
 }
 
+/** The other members who had joined before a message, and have not read it. */
+export const unreadBy = (
+  members: readonly Member[],
+  { id, sender }: Pick<Message, 'id' | 'sender'>,
+): Member[] =>
+  members.filter(({ user, joined = '', read }) => user !== sender && later(joined, read) < id);
+
 interface Known {
+  joined?: string;
   read?: string;
   online?: boolean;
   typingUntil?: number;
@@ -29,8 +40,9 @@ export class Roster {
   /** Returns the members, sorted by name. */
   members(now: number): Member[] {
     const sorted = [...this.#members].sort(([a], [b]) => (a < b ? -1 : 1));
-    return sorted.map(([user, { read, online, typingUntil = 0 }]) => ({
+    return sorted.map(([user, { joined, read, online, typingUntil = 0 }]) => ({
       user,
+      joined,
       read,
       online,
       typing: typingUntil > now,
@@ -44,17 +56,16 @@ export class Roster {
   }
 
   takeAnswer({ members, more }: WatchAnswer): void {
-    this.#members = new Map(
-      members.map(({ user, read, online }) => [
-        user,
-        { read: read ?? undefined, online: online ?? undefined },
-      ]),
-    );
+    this.#members = new Map(members.map((member) => [member.user, toKnown(member)]));
     this.more = more;
   }
 
   takeNotice(notice: MemberNotice, now: number): void {
-    const member = this.#members.get(notice.user) ?? {};
+    const known =
+      notice.event === 'member_joined' ? toKnown(notice) : this.#members.get(notice.user);
+    // If the watch names all members, the notice is a late one of a member who has left.
+    if (!known && !this.more) return;
+    const member = known ?? {};
     if ('read' in notice && notice.read) member.read = later(notice.read, member.read);
     if ('online' in notice) member.online = notice.online ?? undefined;
     if (notice.event === 'typing') member.typingUntil = now + TYPING_SHOWN_MS;
@@ -69,6 +80,12 @@ export class Roster {
 
   /** Takes the end of the watch. The receipts stay valid, but presence and typing do not. */
   takeEnd(): void {
-    for (const [user, { read }] of this.#members) this.#members.set(user, { read });
+    for (const [user, { joined, read }] of this.#members) this.#members.set(user, { joined, read });
   }
 }
+
+const toKnown = ({ joined, read, online }: WatchedMember): Known => ({
+  joined,
+  read: read ?? undefined,
+  online: online ?? undefined,
+});

@@ -34,13 +34,14 @@ export async function findPublished(
   user: string,
   message: Publication & { key: string },
   attempt: Attempt,
+  onDelay?: () => void,
 ): Promise<string | undefined> {
   let mayBeGone = false;
   try {
     let { after } = attempt;
     while (true) {
       const request = after ? { after, limit: 1000 } : { from: 0, limit: 1000 };
-      const page = await link.request<Page>(`$history/${message.topic}`, request);
+      const page = await link.request<Page>(`$history/${message.topic}`, request, { onDelay });
       const entries = page.messages.map(toEntry);
       const own = entries.filter((entry) => entry.sender === user);
       const found = own.find((entry) => entry.properties[KEY] === message.key);

@@ -16,13 +16,24 @@ export class Session {
   readonly #cache: Cache;
   readonly #outbox: Outbox;
   readonly #listed: (changed: Set<string>) => void;
+  readonly #onDelay: () => void;
   /** Defined while a list is in flight, and before the first one. */
   #held: (() => void)[] | undefined = [];
   #isListing = false;
   #isStale = false;
 
-  /** `listed` is called after each list, before the events that were held back. */
-  constructor(link: Link, cache: Cache, outbox: Outbox, listed: (changed: Set<string>) => void) {
+  /**
+   * `listed` is called after each list, before the events that were held back. `onDelay` is called
+   * when a list must wait for a retry.
+   */
+  constructor(
+    link: Link,
+    cache: Cache,
+    outbox: Outbox,
+    listed: (changed: Set<string>) => void,
+    onDelay: () => void,
+  ) {
+    this.#onDelay = onDelay;
     this.#link = link;
     this.#cache = cache;
     this.#outbox = outbox;
@@ -62,7 +73,7 @@ export class Session {
       // The cache may have reached its maximum age during the request.
       const wasDropped = since !== this.#cache.sync;
       const lacksMessages = since && this.#cache.hasExpiredEarly(pages?.at(-1)?.now_ms);
-      if (!pages || wasDropped || lacksMessages) {
+      if (!pages || wasDropped || lacksMessages || (since && this.#cache.lacksFieldsOf(pages))) {
         // Start over with a whole list.
         this.#cache.sync = undefined;
         this.#isStale = true;
@@ -87,7 +98,9 @@ export class Session {
       let after: string | undefined;
       do {
         const request = { count_max: COUNT_MAX, since, after };
-        const page = await this.#link.request<ListPage>('$chats/', request);
+        const page = await this.#link.request<ListPage>('$chats/', request, {
+          onDelay: this.#onDelay,
+        });
         pages.push(page);
         after = page.next ?? undefined;
       } while (after);

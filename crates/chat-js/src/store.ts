@@ -22,10 +22,44 @@ export interface Store {
   /** Deletes the records of all users, and closes every client of the store, also in other tabs. */
   clear(): Promise<void>;
   /**
-   * Until the signal is aborted, calls the listener before a `clear` takes effect. A client would
-   * otherwise write its records again.
+   * Until the signal is aborted, calls the listener at each `clear`, before any further write takes
+   * effect. A client would otherwise write its records again.
    */
   onClear(listener: () => void, signal: AbortSignal): void;
+}
+
+/** A lock that its holder can acquire again, since a browser may take it away without notice. */
+export class Lease {
+  readonly #store: Store;
+  readonly #name: string;
+  readonly #signal: AbortSignal;
+  #held?: AbortController;
+
+  constructor(store: Store, name: string, signal: AbortSignal) {
+    this.#store = store;
+    this.#name = name;
+    this.#signal = signal;
+    listenersOf(signal).add(() => this.#held?.abort());
+  }
+
+  /**
+   * Waits for the lock, and then reads. Resolves with undefined if the signal is aborted meanwhile,
+   * or a later call replaces this one.
+   */
+  async acquire<T>(read: () => Promise<T>): Promise<T | undefined> {
+    this.#held?.abort();
+    if (this.#signal.aborted) return undefined;
+    this.#held = new AbortController();
+    const { signal } = this.#held;
+    try {
+      await this.#store.lock(this.#name, signal);
+      const result = await read();
+      return signal.aborted ? undefined : result;
+    } catch (error) {
+      if (signal.aborted) return undefined;
+      throw error;
+    }
+  }
 }
 
 /** A store that ends with the page or the process. */

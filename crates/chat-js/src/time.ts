@@ -26,13 +26,14 @@ export function throwIfAborted(signal: AbortSignal): void {
 
 /** Resolves after the time, or as soon as the signal is aborted. */
 export function sleep(ms: number, signal: AbortSignal): Promise<void> {
+  if (signal.aborted) return Promise.resolve();
   return new Promise((resolve) => {
     const end = (): void => {
       clearTimeout(timer);
       listenersOf(signal).delete(end);
       resolve();
     };
-    const timer = setTimeout(end, signal.aborted ? 0 : ms);
+    const timer = setTimeout(end, ms);
     listenersOf(signal).add(end);
   });
 }

@@ -43,6 +43,11 @@ export interface Message {
   /** The id of the message that this one answers. */
   readonly replyTo: string | undefined;
   readonly reactions: readonly Reaction[];
+  /**
+   * Whether it may have earlier reactions than those in `reactions`: they are not loaded yet, or
+   * 2,000 later ones follow them.
+   */
+  readonly moreReactions: boolean;
   /** The original's user properties, without the broker's. */
   readonly properties: Properties;
 }
@@ -73,6 +78,12 @@ export const isVisible = ({ properties }: Entry): boolean =>
 
 export const isRemoval = ({ properties }: Entry): boolean =>
   DELETES in properties || ERASED in properties;
+
+/** Whether `without_quiet` leaves the entry out of a page. */
+export const isQuiet = (entry: Entry): boolean =>
+  QUIET in entry.properties && !(EDITS in entry.properties) && !isRemoval(entry);
+
+export const isEvent = ({ properties }: Entry): boolean => EVENT_TYPE in properties;
 
 /**
  * Joins entries in any order and with duplicates, and leaves out those that are removed. The
@@ -129,9 +140,9 @@ function remainsOf(entry: Entry, property: string): Entry[] {
 
 /**
  * Takes entries that `merge` has returned. Edits and reactions whose original is missing show
- * nothing.
+ * nothing. Reactions may be missing before `reactionsFrom`.
  */
-export function toMessages(entries: readonly Entry[]): Message[] {
+export function toMessages(entries: readonly Entry[], reactionsFrom = ''): Message[] {
   const edits = new Map<string, Entry>();
   /** The users who have reacted, by message id and emoji. */
   const reactions = new Map<string, Map<string, Set<string>>>();
@@ -166,6 +177,7 @@ export function toMessages(entries: readonly Entry[]): Message[] {
       reactions: [...(reactions.get(id) ?? [])]
         .filter(([, users]) => users.size > 0)
         .map(([emoji, users]) => ({ emoji, users: [...users].sort() })),
+      moreReactions: id < reactionsFrom,
       properties: ownProperties(properties),
     };
   });

@@ -1,27 +1,22 @@
 // Loads an excerpt around a message, and keeps it current. Its reads run one at a time, and a
-// result is shown only with its later edits.
+// result is shown only with its later edits. `Pager` has the reads.
 
-import type { ChatHandle } from './chat.js';
+import { type ChatHandle, noMemberOf } from './chat.js';
 import { type Copy, PAGE } from './copy.js';
 import { ChatError } from './errors.js';
-import { type Excerpt, follow, keepNewest, keepOldest } from './excerpt.js';
+import { type Excerpt, follow, keepOldest } from './excerpt.js';
 import type { Link } from './link.js';
+import type { Pager } from './pager.js';
 import { type Entry, later } from './protocol.js';
-import { readCopy, readPage } from './reader.js';
 import { Alarm } from './time.js';
-import { isVisible, merge, nextExpiry, unexpired } from './timeline.js';
-
-/** The largest page. Together with the earlier pages, it must fit into an excerpt. */
-const LIMIT_MAX = 500;
+import { isVisible, type Message, nextExpiry, unexpired } from './timeline.js';
 
 export class Viewer {
   excerpt?: Excerpt;
   error?: ChatError;
   /** The id around which the viewer opens. By default it is the marker, once that is known. */
   anchor: string | undefined;
-  readonly #chat: ChatHandle;
-  /** The number of messages to keep. It is 1 for a quote, and undefined for a window. */
-  readonly #max: number | undefined;
+  readonly #pager: Pager;
   readonly #changed: () => void;
   readonly #expiry: Alarm;
   /**
@@ -29,15 +24,17 @@ export class Viewer {
    * be outdated.
    */
   #copy?: Copy;
+  /** Whether the excerpt may lack quiet entries, and must be read again once that is possible. */
+  #isPartial = false;
   /** A failed read is not repeated for the same connection and copy. */
   #failed?: { link: Link | undefined; copy: Copy };
   #reading?: Promise<void>;
 
-  constructor(chat: ChatHandle, anchor: string | undefined, changed: () => void, max?: number) {
-    this.#chat = chat;
+  constructor(pager: Pager, anchor: string | undefined, changed: () => void) {
+    const { chat } = pager;
     this.anchor = anchor;
     this.#changed = changed;
-    this.#max = max;
+    this.#pager = pager;
     this.#expiry = new Alarm(chat.host.signal, () => this.#update(chat));
   }
 
@@ -47,9 +44,13 @@ export class Viewer {
 
   /** The excerpt's entries, without those that have expired or were cleared. */
   get entries(): Entry[] {
-    const { host, topic } = this.#chat;
+    const { host, topic } = this.#pager.chat;
     const entries = unexpired(this.excerpt?.entries ?? [], Date.now() + host.cache.skew);
     return host.copy(topic)?.uncleared(entries) ?? [];
+  }
+
+  get messages(): Message[] {
+    return this.#pager.chat.show(this.entries, this.excerpt?.reactionsFrom);
   }
 
   /**
@@ -57,13 +58,15 @@ export class Viewer {
    * deletes. It first waits for a microtask, because React may resubscribe at each render.
    */
   takeUse(isUsed: () => boolean): void {
-    const { observers } = this.#chat.host;
-    observers.add(this.#update);
-    this.#update(this.#chat);
+    const { chat } = this.#pager;
+    chat.host.observers.add(this.#update);
+    this.#pager.isActive = true;
+    this.#update(chat);
     queueMicrotask(() => {
-      if (isUsed() || !this.#isActive) return;
-      observers.delete(this.#update);
-      this.#update(this.#chat);
+      if (isUsed()) return;
+      chat.host.observers.delete(this.#update);
+      this.#pager.isActive = false;
+      this.#update(chat);
     });
   }
 
@@ -72,23 +75,15 @@ export class Viewer {
     const { excerpt } = this;
     const copy = this.#copy;
     if (excerpt && copy) {
-      await this.#read(copy, async () => {
-        const extending =
-          side === 'older' ? this.#prepend(copy, excerpt, PAGE) : this.#append(excerpt, PAGE);
-        return this.#amend(copy, await extending);
-      });
+      await this.#read(copy, () => this.#pager.extend(copy, excerpt, side, PAGE));
     }
     if (this.error) throw this.error;
   }
 
-  get #isActive(): boolean {
-    return this.#chat.host.observers.has(this.#update);
-  }
-
   readonly #update = (chat: ChatHandle): void => {
-    if (chat !== this.#chat) return;
+    if (chat !== this.#pager.chat) return;
     const { host, topic } = chat;
-    const copy = this.#isActive ? host.copy(topic) : undefined;
+    const copy = this.#pager.isActive ? host.copy(topic) : undefined;
     const known = this.#copy?.data;
     const isSameMembership =
       copy && copy.data.joined === known?.joined && copy.data.scope === known.scope;
@@ -97,8 +92,8 @@ export class Viewer {
       this.#copy = undefined;
     }
     if (this.#failed?.copy !== copy || this.#failed?.link !== host.link()) this.#forgetFailure();
-    if (!copy && this.#isActive && host.link()) {
-      this.error = new ChatError('not_authorized', `the user is no member of ${topic}`);
+    if (!copy && this.#pager.isActive && host.link()) {
+      this.error = noMemberOf(topic);
     }
     if (copy && !this.#reading) this.#advance(copy);
     this.#expiry.set(nextExpiry(this.entries) - host.cache.skew);
@@ -106,34 +101,46 @@ export class Viewer {
   };
 
   #advance(copy: Copy): void {
-    const { host } = this.#chat;
+    const { chat, max, wantsEvents, hasSkipped } = this.#pager;
+    const { host } = chat;
     // A window waits for the chat list, because the stored marker and range may be outdated.
-    if (!this.excerpt && !this.#max && host.status.get().state === 'connecting') return;
+    if (!this.excerpt && !max && host.status.get().state === 'connecting') return;
     this.anchor ??= copy.data.read;
     const { anchor } = this;
     const { range, latest } = copy.data;
-    const excerpt = this.#copy === copy ? this.excerpt : undefined;
-    const part = readCopy(copy, excerpt?.cursor ?? anchor);
-    if (excerpt && part) {
-      this.excerpt = follow(excerpt, part.entries, part.cursor, this.#max);
+    const isOutdated =
+      this.#copy !== copy || ((this.#isPartial || (wantsEvents && hasSkipped)) && host.link());
+    const excerpt = isOutdated ? undefined : this.excerpt;
+    const part = excerpt && copy.read(excerpt.cursor, 'reactionsFrom');
+    if (part) {
+      this.excerpt = follow(excerpt, this.#pager.select(part.entries), part.cursor, max);
       return;
     }
-    const reachesAnchor = part && range && anchor <= later(range.cursor, copy.data.read);
+    const reachesAnchor =
+      range && copy.read(anchor) && anchor <= later(range.cursor, copy.data.read);
     // The range of the copy needs no request, so the viewer also opens offline.
-    if (!this.excerpt && reachesAnchor && (range.cursor >= latest || !host.link())) {
+    if (!this.excerpt && reachesAnchor) {
       const upToAnchor = range.entries.filter((entry) => entry.id <= anchor && isVisible(entry));
-      const start = upToAnchor.at(-(this.#max ?? PAGE))?.id;
-      const entries = range.entries.filter((entry) => entry.id >= (start ?? ''));
+      const start = upToAnchor.at(-(max ?? PAGE))?.id;
       const older = start ?? range.older;
-      this.excerpt = keepOldest({ entries, older, newer: null, cursor: range.cursor }, this.#max);
-      this.#copy = copy;
-      return;
+      const { cursor, reactionsFrom = '' } = range;
+      const isPartial = reactionsFrom > (older ?? '');
+      if (!host.link() || (cursor >= latest && !isPartial)) {
+        const entries = range.entries.filter((entry) => entry.id >= (start ?? ''));
+        this.excerpt = keepOldest({ entries, older, newer: null, cursor, reactionsFrom }, max);
+        this.#copy = copy;
+        this.#isPartial = isPartial;
+        return;
+      }
     }
     const isBehind = !excerpt || excerpt.cursor < latest;
     if (isBehind && !this.#failed) {
       this.#read(copy, async () => {
-        const opened = excerpt ?? (await this.#open(copy, anchor));
-        return this.#amend(copy, opened);
+        if (excerpt) return this.#pager.amend(copy, excerpt);
+        this.#isPartial = true;
+        const opened = await this.#pager.open(copy, anchor, this.entries.filter(isVisible));
+        this.#isPartial = false;
+        return opened;
       });
     }
   }
@@ -144,7 +151,7 @@ export class Viewer {
   }
 
   #read(copy: Copy, read: () => Promise<Excerpt>): Promise<void> {
-    const link = this.#chat.host.link();
+    const link = this.#pager.chat.host.link();
     const run = async (): Promise<void> => {
       try {
         this.excerpt = await read();
@@ -156,82 +163,10 @@ export class Viewer {
         this.#failed = { link: link?.isOpen ? link : undefined, copy };
       }
       this.#reading = undefined;
-      this.#update(this.#chat);
+      this.#update(this.#pager.chat);
     };
     this.#changed();
     this.#reading = run();
     return this.#reading;
-  }
-
-  /** Reads the messages around the anchor, or reads the shown messages again. */
-  async #open(copy: Copy, anchor: string): Promise<Excerpt> {
-    const shown = this.excerpt?.entries.filter(isVisible) ?? [];
-    const start = shown[0]?.id ?? anchor;
-    // `after` excludes its id, so the page must begin at the preceding entry.
-    const { entries, next } = await readPage(this.#chat, { before: start, limit: 1 });
-    const newer = entries[0]?.id ?? next ?? '';
-    const empty = { entries: [], older: newer ? start : null, newer, cursor: newer };
-    const excerpt = await this.#append(empty, this.#max ?? Math.max(shown.length, PAGE));
-    if (this.#max || shown.length > 0) return excerpt;
-    // A new window also shows some messages before its anchor.
-    return this.#prepend(copy, excerpt, PAGE / 2);
-  }
-
-  async #prepend(copy: Copy, excerpt: Excerpt, count: number): Promise<Excerpt> {
-    let added: Entry[] = [];
-    let { older } = excerpt;
-    let limit = count;
-    while (older !== null && added.length < count && this.#isActive) {
-      const page = await readPage(this.#chat, { before: older, limit });
-      added = [...page.entries.filter(isVisible), ...added];
-      older = page.next;
-      limit = Math.min(limit * 2, LIMIT_MAX);
-    }
-    const first = added[0];
-    const last = added.at(-1);
-    let amended: Excerpt | undefined;
-    if (first && last) {
-      amended = await this.#amend(copy, {
-        entries: added,
-        older,
-        newer: last.id,
-        cursor: first.id,
-      });
-    }
-    const entries = merge(excerpt.entries, amended?.entries ?? []);
-    return keepOldest({ ...excerpt, entries, older });
-  }
-
-  async #append(excerpt: Excerpt, count: number): Promise<Excerpt> {
-    let result = excerpt;
-    let added = 0;
-    let limit = count;
-    while (result.newer !== null && added < count && this.#isActive) {
-      const request = result.newer ? { after: result.newer, limit } : { from: 0, limit };
-      const page = await readPage(this.#chat, request);
-      added += page.entries.filter(isVisible).length;
-      const entries = merge(result.entries, page.entries);
-      result = keepNewest({ ...result, entries, newer: page.next, cursor: page.cursor });
-      // Pages grow while they are full of reactions.
-      limit = Math.min(limit * 2, LIMIT_MAX);
-    }
-    return keepOldest(result, this.#max);
-  }
-
-  /** Reads what follows the cursor, until the copy has the rest. */
-  async #amend(copy: Copy, excerpt: Excerpt): Promise<Excerpt> {
-    let result = excerpt;
-    while (true) {
-      const { latest, range } = copy.data;
-      const isCopyCurrent = range && range.cursor >= latest;
-      let part = isCopyCurrent ? readCopy(copy, result.cursor) : undefined;
-      part ??= await readPage(this.#chat, {
-        after: result.cursor,
-        amends_upto: result.newer ?? undefined,
-        limit: LIMIT_MAX,
-      });
-      result = follow(result, part.entries, part.next ?? later(part.cursor, latest), this.#max);
-      if (!part.next || !this.#isActive) return result;
-    }
   }
 }

@@ -7,7 +7,7 @@ import type { Link } from './link.js';
 import type { MemberNotice, WatchAnswer } from './protocol.js';
 import { type Member, Roster } from './roster.js';
 import { Derived } from './state.js';
-import { Alarm } from './time.js';
+import { Alarm, backoff } from './time.js';
 
 export class Watch {
   readonly members = new Derived<readonly Member[]>(
@@ -20,6 +20,9 @@ export class Watch {
   readonly #host: Host;
   readonly #changed: () => void;
   readonly #typingEnd: Alarm;
+  /** No notice says that the user has got `receipts`, so a refused watch is requested again. */
+  readonly #retry: Alarm;
+  #refusals = 0;
   /** The connection and the membership for which the watch was requested. */
   #active?: { link: Link; copy: Copy };
   #isRequesting = false;
@@ -29,6 +32,9 @@ export class Watch {
     this.#host = host;
     this.#changed = changed;
     this.#typingEnd = new Alarm(host.signal, () => this.#show());
+    this.#retry = new Alarm(host.signal, () => {
+      if (this.#active && !this.#isRequesting) this.#request(this.#active.link, true);
+    });
   }
 
   /** Starts or ends the watch, whichever is due. */
@@ -66,13 +72,19 @@ export class Watch {
   async #request(link: Link, watch: boolean): Promise<void> {
     this.#isRequesting = true;
     const take = (answer: WatchAnswer): void => {
-      if (this.#active) this.roster.takeAnswer(answer);
+      if (!this.#active) return;
+      this.roster.takeAnswer(answer);
+      this.error = undefined;
     };
     try {
       await link.request(`$chats/${this.#topic}`, { watch }, { take });
     } catch (error) {
       if (!(error instanceof ChatError)) throw error;
-      if (this.#active && link.isRefusal(error)) this.error = error;
+      if (this.#active && link.isRefusal(error)) {
+        this.error = error;
+        this.roster = new Roster();
+        this.#retry.set(Date.now() + backoff(this.#refusals++));
+      }
     }
     this.#isRequesting = false;
     this.#show();
@@ -82,6 +94,8 @@ export class Watch {
   #end(): void {
     this.#active = undefined;
     this.error = undefined;
+    this.#refusals = 0;
+    this.#retry.set(Infinity);
     if (this.#host.copy(this.#topic)) this.roster.takeEnd();
     else this.roster = new Roster();
     this.#show();

@@ -30,7 +30,8 @@ function device() {
   const roster = new Roster();
   const copy = () => cache.copies.get('chat/1');
   let now = 0;
-  let request;
+  let need;
+  let isFiltered;
   let outcome;
   let excerpt;
   return {
@@ -42,19 +43,25 @@ function device() {
     notice(notice) {
       if (notice.user) roster.takeNotice(notice, now);
       else if (notice.event === 'stale') roster.takeEnd();
-      else copy().takeMarks(notice);
+      else copy().takeMarker(notice.read);
     },
     watch: (answer) => roster.takeAnswer(answer),
     open() {
       copy().wanted = PAGE;
     },
     mark: (marks) => copy().mark({ ...copy().unsent, ...marks }),
-    request({ before, after }) {
-      request = copy().nextRequest;
-      assert.deepEqual(request && [request.before, request.after], [before, after]);
+    request({ before, after, amends_upto, without_quiet }) {
+      need = copy().need;
+      const { request } = need;
+      assert.deepEqual(
+        [request.before, request.after, request.amends_upto],
+        [before, after, amends_upto],
+      );
+      isFiltered = without_quiet;
+      assert.ok(request.without_quiet || !isFiltered);
     },
-    page: (page) => copy().takePage(request, page),
-    refusal: () => copy().takeRefusal(request),
+    page: (page) => copy().takePage(need, { ...page, isFiltered }),
+    refusal: () => copy().takeRefusal(need),
     time(time) {
       now = time;
       if (copy()?.nextExpiry <= now) copy().expire(now);
@@ -87,15 +94,15 @@ function device() {
     expect(expected) {
       const { newest = [], range } = copy()?.stored ?? {};
       const state = {
-        messages: toMessages(copy()?.entries ?? []),
-        events: toEvents(copy()?.entries ?? []),
+        messages: toMessages(copy()?.entries ?? [], copy()?.reactionsFrom),
+        events: toEvents(copy()?.events ?? []),
         window: toMessages(excerpt?.entries ?? []),
         chats: cache.summaries,
         members: roster.members(now),
         stored: [
           ...new Set([...newest, ...(range?.entries ?? [])].map((entry) => entry.id)),
         ].sort(),
-        request: copy()?.nextRequest,
+        request: copy()?.need,
         outcome,
       };
       assert.deepEqual(project(state, expected), expected);

@@ -7,6 +7,7 @@ import { createServer } from 'node:net';
 import { test } from 'node:test';
 import mqttPacket from 'mqtt-packet';
 import { connect } from '../dist/index.js';
+import { Tab } from './cluster/tab.js';
 
 const V5 = { protocolVersion: 5 };
 const ID = '0'.repeat(20);
@@ -28,11 +29,12 @@ const CONNACK = {
   reasonCode: 0,
   properties: { userProperties: { 'magpie-want': ['id', 'sender'] } },
 };
+const UNAVAILABLE = { cmd: 'puback', reasonCode: 0x83 };
 const ACCEPTED = { cmd: 'puback', properties: { userProperties: { 'magpie-id': ID } } };
 
 /**
  * The broker answers each message with the next list of packets, in one write. Returns the client,
- * and the topics and QoS of its messages.
+ * and the topics and QoS of its messages. Like 0.6.0, it has no filters for pages.
  */
 async function start(context, ...replies) {
   const topics = [];
@@ -55,6 +57,8 @@ async function start(context, ...replies) {
         messages: [],
         gap: false,
         next: null,
+        ...(payload.includes('without_quiet') && { error: 'unknown field', code: 'bad_request' }),
+        ...(topic === '$chats/chat/busy' && { error: 'no leader', code: 'unavailable' }),
       };
       const response = { cmd: 'publish', topic, payload: JSON.stringify(answer) };
       write(qos ? [{ cmd: 'puback' }, response] : [response], messageId);
@@ -74,10 +78,7 @@ async function start(context, ...replies) {
 test('a temporary refusal that arrives with the DISCONNECT is retried', async (context) => {
   const [client] = await start(
     context,
-    [
-      { cmd: 'puback', reasonCode: 0x83 },
-      { cmd: 'disconnect', reasonCode: 0x8b },
-    ],
+    [UNAVAILABLE, { cmd: 'disconnect', reasonCode: 0x8b }],
     [ACCEPTED],
   );
   assert.equal(await (await client.chat('chat/1').send('hi')).published, ID);
@@ -142,3 +143,68 @@ test('markers go at QoS 0 until they take half of the slots', async (context) =>
   await published;
   assert.deepEqual(levels.slice(1, 10), [0, 0, 0, 0, 0, 0, 0, 1, 1]);
 });
+
+test('a broker without filters is asked for them only once', async (context) => {
+  const [client, topics] = await start(context);
+  await new Promise((resolve) =>
+    client.status.subscribe(({ state }) => state === 'online' && resolve()),
+  );
+  const link = client.host.link();
+  for (const chat of ['chat/1', 'chat/2']) {
+    assert.equal((await link.page(chat, { limit: 1, without_quiet: true })).isFiltered, undefined);
+  }
+  assert.deepEqual(topics.slice(1), ['$history/chat/1', '$history/chat/1', '$history/chat/2']);
+});
+
+/** Runs the app with stopped timers and a stopped clock, so that only events can end a wait. */
+function withoutTime(context, app) {
+  const now = Date.now();
+  context.mock.method(Date, 'now', () => now);
+  const tab = new Tab();
+  tab.stopTimers();
+  context.after(() => tab.startTimers());
+  return tab.run(app);
+}
+
+for (const end of ['pause', 'close']) {
+  test(
+    `${end} right after connect sends the message and the marker`,
+    { timeout: 60_000 },
+    (context) =>
+      withoutTime(context, async () => {
+        const [client, topics] = await start(context, [ACCEPTED]);
+        const chat = client.chat('chat/1');
+        await chat.send('on my way');
+        chat.markRead(UPTO);
+        await client[end]();
+        assert.deepEqual(topics.sort(), ['$chats/', '$chats/chat/1', 'chat/1']);
+      }),
+  );
+
+  test(
+    `${end} needs no timer, although a message and a marker wait for a retry`,
+    { timeout: 60_000 },
+    (context) =>
+      withoutTime(context, async () => {
+        const [client, topics] = await start(context, [UNAVAILABLE], [ACCEPTED], [UNAVAILABLE]);
+        client.chat('chat/busy').markRead(UPTO);
+        await client.chat('chat/1').send('delayed');
+        await (
+          await client.chat('chat/2').send('accepted')
+        ).published;
+        await client[end]();
+        assert.equal(topics.filter((topic) => topic === 'chat/1').length, 2);
+        assert.deepEqual([await client.countUnsent(), client.host.link()], [1, undefined]);
+      }),
+  );
+}
+
+test('a pause needs no timer while the client cannot connect', { timeout: 60_000 }, (context) =>
+  withoutTime(context, async () => {
+    const getToken = () => Promise.reject(new Error('no network'));
+    const client = await connect({ urls: ['mqtt://127.0.0.1:1'], user: 'ann', getToken });
+    await client.chat('chat/1').send('hi');
+    await client.close();
+    assert.equal(await client.countUnsent(), 1);
+  }),
+);

@@ -84,6 +84,22 @@ test('what would close the connection is refused', async (context) => {
   assert.deepEqual(texts(client), []);
 });
 
+test('a private text has at most 512 bytes', async (context) => {
+  const chat = (await open(context)).chat('chat/1');
+  chat.setPrivate('é'.repeat(256));
+  for (const wrong of ['é'.repeat(257), undefined, {}]) {
+    assert.throws(() => chat.setPrivate(wrong), { code: 'bad_request' });
+  }
+});
+
+test('a login that has ended closes the client, and leaves its store', async (context) => {
+  const store = memoryStore();
+  const first = await open(context, { store });
+  await first.chat('chat/1').send('a');
+  const { state, error } = (await open(context, { store, getToken: () => null })).status.get();
+  assert.deepEqual([state, error.code, await first.countUnsent()], ['closed', 'logged_out', 1]);
+});
+
 test('clearing an unknown chat fails', async (context) => {
   const client = await open(context);
   assert.throws(() => client.chat('chat/1').clear(), {
@@ -172,7 +188,7 @@ test("a client and its chats work inside Vue's ref", async (context) => {
   assert.deepEqual(texts(client.value), ['hi']);
 });
 
-test('a copy is bounded, and reactions do not displace its messages before that bound', () => {
+test('a copy is bounded, and reactions do not displace its messages', () => {
   const copy = Copy.of('ann', EMPTY_ROW, 0);
   let time = 0;
   const receive = (count, properties) => {
@@ -183,15 +199,15 @@ test('a copy is bounded, and reactions do not displace its messages before that 
     }
   };
   receive(150, {});
-  receive(1900, { 'magpie-quiet': '1' });
+  receive(2100, { 'magpie-quiet': '1' });
   assert.deepEqual(
-    [copy.entries.length, copy.entries[0].id, copy.hasOlder],
-    [2000, '000051', true],
+    [copy.entries.length, copy.entries[0].id, copy.hasOlder, copy.reactionsFrom],
+    [2100, '000051', true, '000251'],
   );
-  receive(200, { 'magpie-quiet': '1' });
+  receive(2100, { 'magpie-edits': '000150' });
   assert.deepEqual(
-    [copy.stored.range.entries.length, copy.entries.map((entry) => entry.id), copy.nextRequest],
-    [2000, ['000150'], undefined],
+    [copy.stored.range.entries.length, copy.entries[0].id, copy.need],
+    [2000, '000150', undefined],
   );
 });
 
@@ -207,8 +223,5 @@ test('own messages do not displace the unread ones that a row counts', () => {
       properties: {},
     });
   }
-  assert.deepEqual(
-    [copy.summary.unread, copy.summary.mentions, copy.nextRequest],
-    [99, 99, undefined],
-  );
+  assert.deepEqual([copy.summary.unread, copy.summary.mentions, copy.need], [99, 99, undefined]);
 });

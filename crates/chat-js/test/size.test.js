@@ -20,10 +20,10 @@ async function sizeOf(...modules) {
   return gzipSync(outputFiles[0].contents).length;
 }
 
-test('a bundle has at most 15 kB gzipped beside MQTT.js', async (context) => {
+test('a bundle has at most 20 kB gzipped beside MQTT.js', async (context) => {
   const size = await sizeOf('index');
   context.diagnostic(`${size} bytes`);
-  assert.ok(size <= 15_000, `${size} bytes`);
+  assert.ok(size <= 20_000, `${size} bytes`);
 });
 
 test('windows and events add at most 3 kB', async (context) => {

@@ -8,6 +8,7 @@ import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { createInterface } from 'node:readline';
 import { after, test } from 'node:test';
+import { indexedDbStore } from '../dist/index.js';
 import { sqliteStore } from '../dist/sqlite.js';
 import { openDatabase, STORES } from './stores.js';
 
@@ -65,12 +66,14 @@ for (const [name, create] of Object.entries(STORES)) {
     const store = create(home);
     const calls = [];
     const ended = new AbortController();
-    store.onClear(() => calls.push('current'), new AbortController().signal);
+    const current = new AbortController();
+    store.onClear(() => calls.push('current'), current.signal);
     store.onClear(() => calls.push('ended'), ended.signal);
     ended.abort();
     await Promise.all([save(store, { a: 1 }), store.clear()]);
     await save(store, { b: 2 });
     assert.deepEqual([calls, await load(store)], [['current'], { b: 2 }]);
+    current.abort();
   });
 }
 
@@ -170,4 +173,19 @@ test('SQLite: a process locks its file, and its confirmed saves survive a kill',
   const { first, last } = await load(store);
   assert.ok(first >= Number(confirmed));
   assert.equal(last, first);
+});
+
+test('IndexedDB: a tab that has missed a logout learns of it, and cannot write again', async (context) => {
+  // A cached page gets no broadcast.
+  context.mock.method(BroadcastChannel.prototype, 'postMessage', () => {});
+  for (const hasLoggedInAgain of [false, true]) {
+    const [cached, other] = [1, 2].map(() => indexedDbStore(`missed-${hasLoggedInAgain}`));
+    const client = new AbortController();
+    cached.onClear(() => client.abort(), client.signal);
+    await save(cached, { a: 1 });
+    await other.clear();
+    if (hasLoggedInAgain) await save(other, {});
+    await assert.rejects(save(cached, { b: 2 }));
+    assert.deepEqual([client.signal.aborted, await load(other)], [true, {}]);
+  }
 });

@@ -6,7 +6,17 @@ import { createServer } from 'node:http';
 import { json } from 'node:stream/consumers';
 import { after, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { becomes, cluster, member, numbers, payloads, publish, texts, useNode } from './node.js';
+import {
+  becomes,
+  cluster,
+  member,
+  numbers,
+  payloads,
+  publish,
+  rowOf,
+  texts,
+  useNode,
+} from './node.js';
 
 let isCheckDown = false;
 const checker = createServer(async (request, response) => {
@@ -170,13 +180,14 @@ test('watchers see receipts, presence, typing and members, until they unsubscrib
   const unsubscribe = chat.members.subscribe(() => {});
   const [other, ofOther] = await member('other', 'chat/watched');
   const seen = () => chat.members.get().find(({ user }) => user === 'other');
-  await becomes(seen, { user: 'other', read: undefined, online: true, typing: false });
+  const { joined } = await rowOf('other', chat.topic);
+  await becomes(seen, { user: 'other', joined, read: undefined, online: true, typing: false });
   ofOther.typing();
   await becomes(() => seen().typing, true);
   const id = await (await ofOther.send('hi')).published;
   await becomes(() => texts(ofOther.messages), ['hi']);
   ofOther.markRead();
-  await becomes(seen, { user: 'other', read: id, online: true, typing: false });
+  await becomes(seen, { user: 'other', joined, read: id, online: true, typing: false });
   await other.offline();
   await becomes(() => seen().online, false);
   await cluster.leave(chat.topic, 'other');

@@ -170,7 +170,7 @@ test(
   'a store of 0.5.0 opens with its outbox, and a tab of 0.5.0 leaves a newer outbox alone',
   { skip: lacksRelease },
   async () => {
-    const { connect } = await importRelease();
+    const { connect } = await importRelease('0.5.0');
     const [old, chat] = await member('upgraded', undefined, { connect });
     await publish(chat.topic, ['cached']);
     await becomes(() => texts(chat.messages), ['cached']);

@@ -18,6 +18,7 @@ import { Tab } from './tab.js';
 
 export const MAGPIE =
   process.env.MAGPIE ?? fileURLToPath(new URL('../../../../target/debug/magpie', import.meta.url));
+const V5 = { protocolVersion: 5 };
 const SCHEMAS = JSON.parse(
   readFileSync(new URL('../../schemas/chat.schema.json', import.meta.url)),
 );
@@ -42,8 +43,9 @@ export async function eventually(check, seconds = 60) {
 
 /** Below the ports of outgoing connections, so that a killed node gets its own back. */
 async function freePorts(count) {
+  const [first, last] = (process.env.OUTER_PORTS ?? '10000-20000').split('-').map(Number);
   const ports = [];
-  for (let port = randomInt(10_000, 19_000); ports.length < count; port++) {
+  for (let port = randomInt(first, last - 100); ports.length < count; port++) {
     const server = net.createServer().listen(port, '127.0.0.1');
     if (await once(server, 'listening').catch(() => false)) ports.push(port);
     await new Promise((resolve) => server.close(resolve));
@@ -166,13 +168,20 @@ export class Cluster {
     return text && JSON.parse(text);
   }
 
-  join(topics, users, history = 'all') {
+  join(topics, users, history = 'all', options = {}) {
     const add = [topics]
       .flat()
       .flatMap((filter) =>
-        users.map((user) => ({ user, filter, history, publish: true, receipts: true })),
+        users.map((user) => ({ user, filter, history, publish: true, receipts: true, ...options })),
       );
     return this.call('POST', '/memberships', { add });
+  }
+
+  /** Changes only the given options of a membership. */
+  change(filter, user, options) {
+    return this.call('POST', '/memberships', {
+      add: [{ user, filter, if: 'present', ...options }],
+    });
   }
 
   leave(filter, user) {
@@ -195,7 +204,8 @@ export class Cluster {
 
   token(user, seconds = 3600) {
     const encode = (part) => Buffer.from(JSON.stringify(part)).toString('base64url');
-    const signed = `${encode({ alg: 'HS256' })}.${encode({ sub: user, exp: Math.floor(Date.now() / 1000) + seconds })}`;
+    const iat = Math.floor(Date.now() / 1000);
+    const signed = `${encode({ alg: 'HS256' })}.${encode({ sub: user, iat, exp: iat + seconds })}`;
     return `${signed}.${createHmac('sha256', this.secret).update(signed).digest('base64url')}`;
   }
 
@@ -222,6 +232,8 @@ class Device {
   isOffline = false;
   /** Cuts the connection in place of the first packet from the broker that it accepts. */
   cutAt = undefined;
+  /** Whether the proxy answers each message with a temporary refusal. */
+  isRefusing = false;
 
   constructor(cluster, options) {
     Object.assign(this, { cluster, options, user: options.user, store: options.store });
@@ -241,6 +253,7 @@ class Device {
 
   async reload() {
     this.wake();
+    this.tab?.startTimers();
     await this.client?.close();
     const { connect: open = connect, ...options } = this.options;
     const urls = this.servers.map((server) => `mqtt://127.0.0.1:${server.address().port}`);
@@ -251,6 +264,7 @@ class Device {
   /** Ends the client without its cooperation. */
   kill() {
     this.tab.kill();
+    this.tab.startTimers();
     this.cut();
     // This only ends its timers.
     this.client.close();
@@ -281,7 +295,9 @@ class Device {
 
   online() {
     this.isOffline = false;
+    this.isRefusing = false;
     this.wake();
+    this.tab.startTimers();
     return eventually(() => {
       this.client.reconnect();
       const { state, error } = this.client.status.get();
@@ -301,6 +317,7 @@ class Device {
 
   async stop() {
     this.wake();
+    this.tab.startTimers();
     await this.client?.close();
     this.cut();
     this.servers.forEach((server) => server.close());
@@ -315,17 +332,28 @@ class Device {
       [upstream, socket],
     ]) {
       this.sockets.add(from.setNoDelay());
-      const parser = mqttPacket.parser({ protocolVersion: 5 }).on('packet', (packet) => {
+      let unsent = Buffer.alloc(0);
+      const parser = mqttPacket.parser(V5).on('packet', (packet) => {
+        const { cmd, topic, messageId, length } = packet;
+        const headerBytes =
+          2 + [2 ** 7, 2 ** 14, 2 ** 21].filter((bound) => length >= bound).length;
+        const bytes = unsent.subarray(0, headerBytes + length);
+        unsent = unsent.subarray(bytes.length);
         this.packets.push(packet);
-        if (packet.cmd === 'publish') this.inspect(packet, requests, from === socket);
-        if (from !== upstream || !this.cutAt?.(packet)) return;
-        this.cutAt = undefined;
-        this.cut();
+        if (cmd === 'publish') this.inspect(packet, requests, from === socket);
+        if (from === upstream && this.cutAt?.(packet)) {
+          this.cutAt = undefined;
+          this.cut();
+        } else if (from === socket && this.isRefusing && topic?.startsWith('chat/')) {
+          socket.write(mqttPacket.generate({ cmd: 'puback', messageId, reasonCode: 0x83 }, V5));
+        } else if (!to.destroyed) {
+          to.write(bytes);
+        }
       });
       from.on('data', (bytes) => {
         if (this.silenced.has(from)) return;
+        unsent = Buffer.concat([unsent, bytes]);
         parser.parse(bytes);
-        if (!to.destroyed) to.write(bytes);
       });
       from.on('error', () => {});
       from.on('close', () => {

@@ -1,14 +1,16 @@
-// Seeded random schedules against three nodes. After each round, every device equals a fresh read,
-// and each message was published once. SEED chooses the operations, but not their timing. ROUNDS
-// makes it longer.
+// Seeded random schedules against three nodes. After each round, every view of every device equals
+// a fresh read and a new client's view, and each message was published once. SEED chooses the
+// operations, but not their timing. ROUNDS makes it longer.
 
 import assert from 'node:assert/strict';
-import { test } from 'node:test';
+import { mock, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { onMessage } from '../../dist/events.js';
-import { windowAt } from '../../dist/window.js';
+import { eventsOf, onMessage, sendEvent } from '../../dist/events.js';
+import { messagesWith } from '../../dist/selection.js';
+import { quote, windowAt } from '../../dist/window.js';
 import { STORES } from '../stores.js';
 import { Cluster, eventually, hasMessageId } from './rig.js';
+import { compareChat, compareLists, subscribe } from './views.js';
 
 const SEED = Number(process.env.SEED ?? 1);
 const ROUNDS = Number(process.env.ROUNDS ?? 3);
@@ -22,9 +24,21 @@ const WEIGHTS = {
   edit: 8,
   delete: 8,
   react: 8,
+  deleteReaction: 4,
+  event: 3,
+  expiring: 4,
+  large: 3,
+  private: 3,
+  data: 2,
+  receipts: 2,
+  forbid: 1,
+  select: 3,
+  quote: 3,
+  hasty: 3,
+  background: 3,
   read: 8,
   mute: 2,
-  open: 4,
+  open: 8,
   older: 2,
   eraseMessage: 2,
   eraseTopic: 1,
@@ -67,16 +81,18 @@ function expectedMessages(history) {
       id,
       sender,
       text: history.findLast((one) => one.edits === id)?.payload ?? payload,
+      moreReactions: false,
       reactions: standing.sort(),
     };
   });
 }
 
 const shownMessages = (chat) =>
-  chat.messages.get().map(({ id, sender, text, reactions }) => ({
+  chat.messages.get().map(({ id, sender, text, reactions, moreReactions }) => ({
     id,
     sender,
     text,
+    moreReactions,
     reactions: reactions.flatMap((one) => one.users.map((user) => `${one.emoji} ${user}`)).sort(),
   }));
 
@@ -85,8 +101,8 @@ class Schedule {
   /** The messages that users have written: their key, topic, user and text. */
   written = [];
   removedIds = new Set();
-  /** The open window of each chat object. */
-  windows = new WeakMap();
+  /** The open `window`, `selection` and `quote` of each chat object. */
+  views = new WeakMap();
   /** The ids that each chat object's listener has got. */
   heard = new WeakMap();
   counts = {};
@@ -112,6 +128,16 @@ class Schedule {
     return items[this.below(items.length)];
   }
 
+  /** Replaces one of the chat's views. `create` makes it for a chat object. */
+  openView(chat, name, create) {
+    const views = this.views.get(chat) ?? {};
+    views[name]?.close();
+    const view = create(chat);
+    const { messages = view, events = view } = view;
+    views[name] = { ...view, again: create, close: subscribe(messages, events) };
+    this.views.set(chat, views);
+  }
+
   /** The operations on one chat of a device. The test waits for the promise that one returns. */
   operations(device, topic) {
     const { cluster } = this;
@@ -128,9 +154,10 @@ class Schedule {
       await device.reload();
       this.listen(device);
     };
-    const send = async (content) => {
-      const { key } = await chat.send(content, { mentions });
-      this.written.push({ key, topic, user, text: content });
+    const send = async (content, options, to = chat) => {
+      const properties = { kind: this.pick(['text', 'image']) };
+      const { key } = await to.send(content, { mentions, properties, ...options });
+      this.written.push({ key, topic, user, text: content, mayBeErased: !!options?.expiresIn });
     };
     const erase = async (request, isCovered) => {
       await cluster.call('DELETE', request);
@@ -150,13 +177,43 @@ class Schedule {
       react: async () => {
         if (any) await chat.react(any.id, this.pick(['👍', '🎉']), this.below(3) > 0);
       },
+      deleteReaction: async () => {
+        const reaction = this.pick(
+          (await cluster.history(topic)).filter((one) => propertyOf(one, 'reacts-to')),
+        );
+        if (reaction) await cluster.call('DELETE', `${path}/${reaction.id}`);
+      },
+      event: () => sendEvent(chat, 'vote', text, { target: this.pick([any?.id, undefined]) }),
+      expiring: () => send(text, { expiresIn: 1 + this.below(4) }),
+      large: () => send(text.padEnd(17_000), { expiresIn: this.pick([undefined, 3]) }),
+      private: () => chat.setPrivate(this.pick([null, `private ${this.texts}`])),
+      data: () => cluster.change(topic, user, { data: this.pick([null, `data ${this.texts}`]) }),
+      receipts: () => cluster.change(topic, user, { receipts: false }),
+      forbid: () => cluster.change(topic, user, { publish: false }),
+      select: () => this.openView(chat, 'selection', (one) => messagesWith(one, 'kind', 'image')),
+      quote: () => {
+        if (any) this.openView(chat, 'quote', (one) => quote(one, any.id));
+      },
+      hasty: async () => {
+        await restart();
+        const started = device.client.chat(topic);
+        await send(text, {}, started);
+        started.markRead();
+        await device.client[this.pick(['pause', 'close'])]();
+        await restart();
+      },
+      background: async () => {
+        device.isRefusing = this.below(2) === 0;
+        await send(text);
+        await this.pauseWithoutTimers(device);
+        device.isRefusing = false;
+      },
       read: () => {
         if (any) chat.markRead(any.id);
       },
-      mute: () => chat.mute(this.pick([null, 4e12 + this.texts])),
+      mute: () => chat.mute(this.pick([null, 4e12 + this.texts, Date.now() + 2000])),
       open: () => {
-        chat.messages.subscribe(() => {});
-        chat.members.subscribe(() => {});
+        subscribe(chat.messages, chat.members, eventsOf(chat));
       },
       older: () => {
         chat.loadOlder().catch(() => {});
@@ -177,13 +234,12 @@ class Schedule {
         await cluster.join(topic, [user]);
       },
       jump: async () => {
-        this.windows.get(chat)?.close();
         const message = this.pick(await cluster.history(topic));
-        const window = windowAt(chat, this.pick(['unread', message?.id ?? 'unread']));
-        this.windows.set(chat, { ...window, close: window.messages.subscribe(() => {}) });
+        const at = this.pick(['unread', message?.id ?? 'unread']);
+        this.openView(chat, 'window', (one) => windowAt(one, at));
       },
       scroll: () => {
-        const window = this.windows.get(chat);
+        const window = this.views.get(chat)?.[this.pick(['window', 'selection'])];
         if (!window) return;
         const load = this.pick([window.loadOlder, window.loadNewer]);
         load().catch(() => {});
@@ -217,6 +273,15 @@ class Schedule {
     };
   }
 
+  /** A pause must end without a timer, unless its socket is dead. */
+  async pauseWithoutTimers(device) {
+    if ([...device.sockets].some((socket) => device.silenced.has(socket))) device.cut();
+    device.tab.stopTimers();
+    device.tab.run(() => device.client.pause());
+    await eventually(() => assert.equal(device.client.status.get().state, 'paused'));
+    device.tab.startTimers();
+  }
+
   async step() {
     const device = this.pick(this.devices);
     if (device.tab.frozen) {
@@ -240,13 +305,72 @@ class Schedule {
     }
     for (const device of this.devices) device.cutAt = undefined;
     await this.cluster.ready();
+    await this.cluster.join(TOPICS, USERS, 'all', { publish: undefined, if: 'present' });
     await Promise.all(this.devices.map((device) => device.online()));
     await eventually(() => this.check());
+    await this.compareWithNewClients();
+    await this.cluster.join(TOPICS, USERS);
+  }
+
+  async compareWithNewClients() {
+    const compare = async ({ user, client }) => {
+      const fresh = await this.cluster.device(user);
+      await fresh.online();
+      await compareLists(client, fresh.client, user);
+      for (const topic of TOPICS) {
+        const chat = client.chat(topic);
+        await compareChat(
+          chat,
+          fresh.client.chat(topic),
+          this.views.get(chat) ?? {},
+          `${user} in ${topic}`,
+        );
+      }
+      await fresh.stop();
+    };
+    await Promise.all(this.devices.map(compare));
+  }
+
+  /**
+   * One user's devices go to the background, and a further one replies from a notification. The
+   * others must see that reply and its receipt, and then the user as offline.
+   */
+  async checkWhatOthersSee() {
+    const user = this.pick(USERS);
+    const topic = this.pick(TOPICS);
+    const others = this.devices.filter((device) => device.user !== user);
+    const chats = others.map(({ client }) => client.chat(topic));
+    for (const chat of chats) subscribe(chat.messages, chat.members);
+    const read = await (await chats[0].send('question')).published;
+    for (const device of this.devices.filter((one) => one.user === user)) {
+      await this.pauseWithoutTimers(device);
+    }
+    const hasty = await this.cluster.device(user);
+    await hasty.client.chat(topic).send('answer');
+    hasty.client.chat(topic).markRead(read);
+    // The pause gets as long as it needs, however slow the machine is.
+    const now = Date.now();
+    const { mock: clock } = mock.method(Date, 'now', () => now);
+    await this.pauseWithoutTimers(hasty);
+    clock.restore();
+    await eventually(() => {
+      for (const { members, messages } of chats) {
+        const member = members.get().find((one) => one.user === user);
+        assert.deepEqual(
+          [messages.get().at(-1).text, member.read, member.online],
+          ['answer', read, false],
+        );
+      }
+    });
   }
 
   async check() {
     const histories = new Map(
       await Promise.all(TOPICS.map(async (topic) => [topic, await this.cluster.history(topic)])),
+    );
+    assert.deepEqual(
+      [...histories.values()].flat().filter((message) => message.expiry_s),
+      [],
     );
     const unsent = this.devices.flatMap(({ client }) =>
       client.outbox.get().map((item) => ({ ...item, ...client.status.get(), error: item.error })),
@@ -285,38 +409,42 @@ class Schedule {
       'GET',
       `/users/${encodeURIComponent(user)}/chats?count_max=99`,
     );
-    const byTopic = (rows) => Object.fromEntries(rows.map(([topic, ...rest]) => [topic, rest]));
     assert.deepEqual(
-      byTopic(
-        client.chats
-          .get()
-          .map((row) => [
-            row.topic,
-            row.newest?.id,
-            row.newest?.text,
-            row.unread,
-            row.mentions,
-            row.read,
-            row.mutedUntil,
-          ]),
-      ),
-      byTopic(
-        chats.map((row) => [
-          row.topic,
-          row.newest?.id,
-          (row.newest_edit ?? row.newest)?.payload,
-          row.unread,
-          row.mentions,
-          row.read,
-          row.muted_until_ms ?? undefined,
-        ]),
-      ),
+      client.chats.get().map(({ newest, more, ...row }) => ({
+        ...row,
+        id: newest?.id,
+        text: newest?.text,
+        more: more && row.unread < 99,
+      })),
+      chats.map((row) => ({
+        topic: row.topic,
+        id: row.newest?.id,
+        text: histories.get(row.topic).find(({ id }) => id === (row.newest_edit ?? row.newest)?.id)
+          ?.payload,
+        unread: row.unread,
+        mentions: row.mentions,
+        more: false,
+        read: row.read,
+        mutedUntil: row.muted_until_ms ?? undefined,
+        mayPublish: row.publish,
+        data: row.data,
+        private: row.private,
+      })),
+      `the chat list of ${user}`,
     );
     for (const [topic, history] of histories) {
       const { cleared = '', joined } = chats.find((row) => row.topic === topic);
       const chat = client.chat(topic);
       const expected = expectedMessages(history).filter(({ id }) => id > cleared);
-      this.checkWindow(this.windows.get(chat), expected);
+      const { window, selection } = this.views.get(chat) ?? {};
+      const images = history
+        .filter((one) => propertyOf(one, 'kind') === 'image')
+        .map(({ id }) => id);
+      this.checkWindow(window, expected);
+      this.checkWindow(
+        selection,
+        expected.filter(({ id }) => images.includes(id)),
+      );
       this.checkHeard(
         this.heard.get(chat) ?? [],
         expected.filter(({ id, sender }) => id > joined && sender !== user),
@@ -324,9 +452,14 @@ class Schedule {
       const shown = shownMessages(chat);
       assert.equal(chat.status.get().error, undefined);
       assert.ok(shown.length >= Math.min(expected.length, 1), `${user} sees nothing in ${topic}`);
-      // A closed chat may have only the row's message, which lacks its reactions.
-      if (shown.length === 1 && !chat.messages.isUsed) {
-        shown[0].reactions = expected.at(-1)?.reactions;
+      // A closed chat does not load reactions, and says where it may lack some.
+      for (const message of chat.messages.isUsed ? [] : shown.filter((one) => one.moreReactions)) {
+        const { reactions = [] } = expected.find(({ id }) => id === message.id) ?? {};
+        assert.deepEqual(
+          message.reactions.filter((one) => !reactions.includes(one)),
+          [],
+        );
+        Object.assign(message, { reactions, moreReactions: false });
       }
       assert.deepEqual(
         shown,
@@ -334,7 +467,9 @@ class Schedule {
         `${user} in ${topic}`,
       );
     }
-    const existing = new Set([...histories.values()].flat().map((message) => message.payload));
+    const existing = new Set(
+      [...histories.values()].flat().map((message) => message.payload.trimEnd()),
+    );
     const cached = JSON.stringify(
       [...(await store.load(''))].filter(([key]) => key.includes('/cache/')),
     );
@@ -381,6 +516,7 @@ test(`seed ${SEED}: every device ends equal to a fresh read, and each message is
   const devices = await Promise.all([...tabs, cluster.device('ann')]);
   const schedule = new Schedule(cluster, devices);
   for (let round = 0; round < ROUNDS; round++) await schedule.round();
+  await schedule.checkWhatOthersSee();
   assert.deepEqual(cluster.violations, []);
   assert.ok(cluster.ids.size > schedule.written.length / 2, 'most messages have reached no device');
   context.diagnostic(`${schedule.written.length} messages; ${JSON.stringify(schedule.counts)}`);

@@ -6,10 +6,11 @@ const current = new AsyncLocalStorage();
 const { setTimeout } = globalThis;
 globalThis.setTimeout = (callback, ms, ...rest) => {
   const tab = current.getStore();
-  return setTimeout(
-    () => (tab?.frozen ? tab.frozen.then(() => callback(...rest)) : callback(...rest)),
-    ms,
-  );
+  return setTimeout(() => {
+    const wait = tab?.frozen ?? tab?.stoppedTimers;
+    if (wait) wait.then(() => callback(...rest));
+    else callback(...rest);
+  }, ms);
 };
 
 export class Tab {
@@ -18,7 +19,10 @@ export class Tab {
    * wait for that.
    */
   frozen = undefined;
+  /** While only its timers are stopped, as on Android, the promise that they run again. */
+  stoppedTimers = undefined;
   #wake;
+  #startTimers;
   #isKilled = false;
   #locks = [];
 
@@ -56,6 +60,17 @@ export class Tab {
   wake() {
     this.frozen = undefined;
     this.#wake?.();
+  }
+
+  stopTimers() {
+    this.stoppedTimers ??= new Promise((resolve) => {
+      this.#startTimers = resolve;
+    });
+  }
+
+  startTimers() {
+    this.stoppedTimers = undefined;
+    this.#startTimers?.();
   }
 
   /** It writes nothing more, and loses its locks. */

@@ -1,0 +1,247 @@
+// What a public messenger needs, and views that must equal a new client's, against one node.
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { eventsOf, onEvent, sendEvent } from '../../dist/events.js';
+import { unreadBy } from '../../dist/index.js';
+import { messagesWith } from '../../dist/selection.js';
+import { windowAt } from '../../dist/window.js';
+import { becomes, cluster, member, numbers, publish, rowOf, texts, useNode } from './node.js';
+import { importRelease, lacksRelease } from './released.js';
+import { subscribe } from './views.js';
+
+useNode();
+
+const idsOf = async (topic) => (await cluster.history(topic)).map(({ id }) => id);
+const rowIn = ({ client }) => client.chats.get()[0];
+const reactionTo = (id) => ({ user_properties: { 'reacts-to': id, 'magpie-quiet': '1' } });
+const reactionsIn = ({ messages }) =>
+  messages
+    .get()
+    .map(({ reactions, moreReactions }) => [
+      reactions.map(({ emoji }) => emoji).join(''),
+      moreReactions,
+    ]);
+/** The number of entries that pages have brought to the device. */
+const paged = ({ packets }) =>
+  packets
+    .filter(({ topic }) => topic?.startsWith('$history/'))
+    .reduce((sum, { payload }) => sum + (JSON.parse(payload).messages?.length ?? 0), 0);
+
+test("a row follows the backend's data, the permission, and the private text of the device that writes last", async () => {
+  const [phone, chat] = await member('pinner');
+  const [tablet, onTablet] = await member('pinner');
+  const fields = () =>
+    [phone, tablet].map(rowIn).map((row) => [row.data, row.private, row.mayPublish]);
+  await cluster.change(chat.topic, 'pinner', { data: 'moderator', publish: false });
+  await becomes(fields, Array(2).fill(['moderator', undefined, false]));
+  await phone.offline();
+  chat.setPrivate('pinned');
+  onTablet.setPrivate('archived');
+  await becomes(async () => (await rowOf('pinner')).private, 'archived');
+  await phone.reload();
+  await becomes(
+    () => [phone, tablet].map((device) => rowIn(device).private),
+    ['pinned', 'archived'],
+  );
+  await phone.online();
+  await becomes(fields, Array(2).fill(['moderator', 'pinned', false]));
+  onTablet.setPrivate(null);
+  await cluster.change(chat.topic, 'pinner', { data: null, publish: true });
+  await becomes(fields, Array(2).fill([undefined, undefined, true]));
+});
+
+test(
+  'a store of 0.6.0 keeps its outbox, and gets the fields that its rows lack',
+  { skip: lacksRelease },
+  async () => {
+    const { connect } = await importRelease('0.6.0');
+    await cluster.join('chat/veteran', ['veteran']);
+    await cluster.change('chat/veteran', 'veteran', { data: 'owner' });
+    await publish('chat/veteran', ['cached']);
+    const [old, chat] = await member('veteran', undefined, { connect });
+    await old.offline();
+    await chat.send('unsent');
+    await old.client.close();
+    const device = await cluster.device('veteran', { store: old.store });
+    const { messages } = device.client.chat(chat.topic);
+    assert.deepEqual(texts(messages), ['cached']);
+    await becomes(() => [texts(messages), rowIn(device).data], [['cached', 'unsent'], 'owner']);
+  },
+);
+
+test('a join does not make old messages unread, and a member without publish deletes its own', async () => {
+  const [, chat] = await member('host');
+  await cluster.join(chat.topic, ['early']);
+  subscribe(chat.members);
+  const id = await (await chat.send('before')).published;
+  await cluster.join(chat.topic, ['late']);
+  await chat.send('after');
+  await becomes(
+    () => [
+      chat.members.get().length,
+      chat.messages
+        .get()
+        .map((message) => unreadBy(chat.members.get(), message).map(({ user }) => user)),
+    ],
+    [3, [['early'], ['early', 'late']]],
+  );
+  await cluster.change(chat.topic, 'host', { publish: false });
+  await assert.rejects((await chat.edit(id, 'edited')).published, { code: 'not_authorized' });
+  await (
+    await chat.delete(id)
+  ).published;
+  assert.ok(!(await idsOf(chat.topic)).includes(id));
+});
+
+test('after a revocation, one device gets a new token, and the lost one closes', async () => {
+  const [kept] = await member('robbed');
+  const tokens = [cluster.token('robbed'), null];
+  const [lost] = await member('robbed', undefined, { getToken: () => tokens.shift() });
+  await cluster.call('DELETE', '/users/robbed/tokens');
+  const stateOf = ({ client }) => [client.status.get().state, client.status.get().error?.code];
+  await becomes(
+    () => [kept, lost].map(stateOf),
+    [
+      ['online', undefined],
+      ['closed', 'logged_out'],
+    ],
+  );
+  assert.ok(kept.packets.filter(({ cmd }) => cmd === 'connect').length > 1);
+});
+
+test('behind a flood of reactions, views load a bounded number, and events are complete', async () => {
+  const count = process.env.ROUNDS ? 22_000 : 6000;
+  await publish('chat/viral', numbers(60));
+  const ids = await idsOf('chat/viral');
+  const [away, ofAway] = await member('away', 'chat/viral');
+  const heard = [];
+  onEvent(away.client, ({ text }) => heard.push(text));
+  const pausedWindow = windowAt(ofAway, ids[0]);
+  subscribe(ofAway.messages, pausedWindow.messages);
+  await publish('chat/viral', ['🥇'], reactionTo(ids[0]));
+  await becomes(
+    () => [reactionsIn(pausedWindow)[0], ofAway.status.get().isLoading],
+    [['🥇', false], false],
+  );
+  await away.client.pause();
+  const [voter, ofVoter] = await member('voter', 'chat/viral');
+  await (
+    await sendEvent(ofVoter, 'vote', 'yes', { target: ids[30] })
+  ).published;
+  await (
+    await sendEvent(ofVoter, 'rename', 'Fans')
+  ).published;
+  await voter.client.close();
+  for (let sent = 0; sent < count; sent += 1000) {
+    await publish('chat/viral', Array(1000).fill('👍'), reactionTo(ids[0]));
+  }
+  await publish('chat/viral', ['last']);
+  const [{ id: last }] = (await cluster.call('GET', '/messages/chat%2Fviral?limit=1')).messages;
+  await publish('chat/viral', ['🎉'], reactionTo(last));
+
+  const [device, chat] = await member('fan', 'chat/viral');
+  subscribe(chat.messages);
+  await chat.loadOlder();
+  assert.deepEqual(texts(chat.messages), [...numbers(60), 'last']);
+  const expected = [['👍', true], ...Array(59).fill(['', true]), ['🎉', false]];
+  assert.deepEqual(reactionsIn(chat), expected);
+  assert.ok(paged(device) < 3000, `${paged(device)} entries`);
+  device.packets.length = 0;
+  const window = windowAt(chat, ids[0]);
+  subscribe(window.messages);
+  await becomes(() => reactionsIn(window), expected.slice(0, 50));
+  assert.ok(paged(device) < 5000, `${paged(device)} entries`);
+  subscribe(window.events);
+  await becomes(() => [texts(eventsOf(chat)), texts(window.events)], [['yes', 'Fans'], ['yes']]);
+
+  await away.online();
+  await becomes(
+    () => [reactionsIn(ofAway).slice(-50), reactionsIn(pausedWindow), heard],
+    [expected.slice(-50), expected.slice(0, 50), ['yes', 'Fans']],
+  );
+});
+
+test('a thread and a media list load only their messages, and follow changes', async () => {
+  const image = { user_properties: { kind: 'image' } };
+  await publish('chat/album', numbers(70), image);
+  await publish('chat/album', numbers(500));
+  const ids = await idsOf('chat/album');
+  await publish('chat/album', ['edited'], { edits: ids[69] });
+  await publish('chat/album', ['reply'], { user_properties: { 'replies-to': ids[3] } });
+  const [device, chat] = await member('album');
+  const images = messagesWith(chat, 'kind', 'image');
+  const thread = messagesWith(chat, 'replies-to', ids[3]);
+  subscribe(images.messages, thread.messages);
+  const shown = () => [texts(images.messages), texts(thread.messages)];
+  await becomes(shown, [[...numbers(69).slice(20), 'edited'], ['reply']]);
+  await images.loadOlder();
+  assert.ok(paged(device) < 200, `${paged(device)} entries`);
+  await chat.send('live', { replyTo: ids[3] });
+  await chat.send('other');
+  await becomes(() => chat.outbox.get(), []);
+  await device.offline();
+  await publish(chat.topic, ['missed'], image);
+  await publish(chat.topic, [''], { deletes: ids[0] });
+  await device.online();
+  await becomes(shown, [
+    [...numbers(69).slice(1), 'edited', 'missed'],
+    ['reply', 'live'],
+  ]);
+  assert.deepEqual(
+    [images, thread].map(({ status }) => status.get().hasOlder),
+    [false, false],
+  );
+});
+
+test('a window drops a reaction that was deleted during a pause', async () => {
+  await publish('chat/undone', numbers(200));
+  const ids = await idsOf('chat/undone');
+  const [device, chat] = await member('undone');
+  const window = windowAt(chat, ids[0]);
+  subscribe(window.messages);
+  const reaction = await (await chat.react(ids[0], '👍')).published;
+  await becomes(() => [window.messages.get()[0]?.reactions.length, chat.outbox.get()], [1, []]);
+  await device.client.pause();
+  await publish(chat.topic, [''], { deletes: reaction });
+  await publish(chat.topic, numbers(300));
+  await device.online();
+  await becomes(() => window.messages.get()[0].reactions, []);
+});
+
+test('a watch is empty while it is refused, and returns with the receipts', async () => {
+  const [, chat] = await member('shy');
+  subscribe(chat.members);
+  const shown = () => [chat.members.get().length, chat.status.get().error?.code];
+  await becomes(shown, [1, undefined]);
+  await cluster.join(chat.topic, ['shy'], 'all', { receipts: false });
+  await becomes(shown, [0, 'not_authorized']);
+  await cluster.join(chat.topic, ['shy']);
+  await becomes(shown, [1, undefined]);
+});
+
+test('a closed row loses a large or an older unread message that expires, and a mute that ends', async () => {
+  await cluster.join(['chat/large', 'chat/older'], ['brief']);
+  await publish('chat/older', ['goes'], { expiry_s: 3 });
+  await publish('chat/older', ['stays']);
+  await publish('chat/large', ['x'.repeat(20_000)], { expiry_s: 3 });
+  const [device, chat] = await member('brief', 'chat/older');
+  chat.mute(Date.now() + 3000);
+  await becomes(
+    () => device.client.chats.get().map((row) => [row.newest?.text, row.unread, row.mutedUntil]),
+    [
+      ['stays', 1, undefined],
+      [undefined, 0, undefined],
+    ],
+  );
+});
+
+test('a chat that loses its messages returns to the place of its join', async () => {
+  const [device, chat] = await member('sorted', 'chat/first');
+  await cluster.join('chat/second', ['sorted']);
+  const order = () => device.client.chats.get().map(({ topic }) => topic);
+  await chat.send('soon cleared');
+  await becomes(order, ['chat/first', 'chat/second']);
+  chat.clear();
+  await becomes(order, ['chat/second', 'chat/first']);
+});
