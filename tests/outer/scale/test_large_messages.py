@@ -20,7 +20,7 @@ CACHED_BYTES = LIMIT // 64
 
 
 @pytest.mark.parametrize("qos", [0, 1])
-def test_large_messages_take_few_page_faults(magpie, record, is_baseline, qos):
+def test_large_messages_take_few_page_faults(magpie: Path, qos: int) -> None:
     with Cluster(magpie, 1, settings={"partitions": 1, "memory_max": LIMIT}) as cluster:
         (node,) = cluster.nodes
         publisher, subscriber = Client(node.mqtt, "publisher"), Client(node.mqtt, "subscriber")
@@ -40,9 +40,8 @@ def test_large_messages_take_few_page_faults(magpie, record, is_baseline, qos):
             before = page_faults(node)
             exchange(size, MEASURED_BYTES)
             per_page = (page_faults(node) - before) / (MEASURED_BYTES / mmap.PAGESIZE)
-            record(f"page faults per page of payload, {size:,} bytes at QoS {qos}", per_page, at_most=0.5)
-        if not is_baseline:
-            wait_until("the pool is released", 30, lambda: node.api.metric("magpie_memory_pool_bytes") < 512 << 10, every=0.2)
+            assert per_page < 0.5, f"messages of {size:,} bytes take {per_page:.2f} faults per page"
+        wait_until("the pool is released", 30, lambda: node.api.metric("magpie_memory_pool_bytes") < 512 << 10, every=0.2)
 
 
 def page_faults(node: Node) -> int:
