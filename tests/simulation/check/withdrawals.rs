@@ -26,7 +26,7 @@ impl Record {
         })
     }
 
-    /// Whether a user or a device that an event has named is certainly still a recipient of its topic.
+    /// Whether a named user or device is certainly still a recipient of the message's topic.
     fn stays_recipient(&self, name: &str, message: &Message) -> bool {
         let since = Span {
             answered: At::NEVER,

@@ -74,7 +74,7 @@ impl PushEvent {
 }
 
 impl Record {
-    /// The message at a position, if a subscriber has seen it. A lossy restore uses positions again.
+    /// The latest message that a subscriber has seen at a position. A lossy restore reuses them.
     pub(crate) fn stored_at(&self, topic: &str, position: u64) -> Option<MessageId> {
         let found = self.messages.iter().rposition(|it| {
             it.topic == topic && it.id.as_deref().map(position_of) == Some(position)
