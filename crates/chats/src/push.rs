@@ -309,7 +309,7 @@ impl Leader<'_> {
         Some(())
     }
 
-    /// Publishes the remaining events of the round that ends at `upto`, and was read after `read_at`.
+    /// Publishes the remaining events of the round that ends at `upto`. It was read at `read_at`.
     async fn publish(
         &mut self,
         mut cursor: PushCursor,
@@ -353,7 +353,7 @@ impl Leader<'_> {
             let Some(mut page) = page else {
                 tokio::time::sleep(LOOK_EVERY).await;
                 if self.is_outdated(rest, read_at) {
-                    // Only a round that waits anyway is read again, or a user could stop all rounds.
+                    // Only a waiting round is read again, or one user could stop all rounds.
                     magpie_failpoint::case!("an erasure interrupts a round of push events");
                     self.interrupted = Some(wait_until);
                     return None;

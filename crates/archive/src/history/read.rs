@@ -33,7 +33,7 @@ pub const HISTORY_SELECTIONS_MAX: usize = 1000;
 const REPLY_BYTES_MAX: usize = 2 << 20;
 /// A selection stops after this many entries, even if it hid or skipped them all.
 const VISITS_MAX: Size<u32> = Size::new(200_000, "history page", 5);
-/// In a search by sender, by kind or for amendments, an entry counts as one more visit per so many bytes.
+/// In a search by sender, kind or amendment, an entry counts as one more visit per so many bytes.
 const VISIT_BYTES: usize = 256;
 /// A selection for a chat list stops after this many entries beyond its limit, because a list has many selections.
 const CHAT_SKIPS_MAX: Size<u32> = Size::new(1000, "history page", 1);

@@ -1,7 +1,7 @@
 //! Brings the previews of a round up to date, just before their events are composed.
 //!
 //! A round describes messages that are at least `push_delay` old, and may then wait for other
-//! partitions. The edits since then come from history, which has every topic that can be edited.
+//! partitions. The later edits come from history, which has every topic that can be edited.
 //! A text that may be outdated is left out, and its event is still published.
 
 use std::collections::BTreeMap;
