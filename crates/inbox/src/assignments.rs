@@ -164,13 +164,13 @@ impl Assignments {
     /// Completes an assignment. One that is bound to a packet id (`is_bound`) is remembered until it is [settled](Self::settled). Returns `None` if
     /// it is unknown, so that there is nothing to report.
     pub(crate) fn finish(&mut self, id: AssignmentId, is_bound: bool) -> Option<ShareDone> {
-        let known = self.known.get_mut(&id)?;
+        let known = self.known.remove(&id)?;
         self.acknowledged += u64::from(known.qos > QoS::AtMostOnce);
         if is_bound && known.qos == QoS::ExactlyOnce {
-            known.stage = Stage::Done;
+            let stage = Stage::Done;
+            self.known.insert(id, Known { stage, ..known });
             return Some(ShareDone::Bound(id));
         }
-        self.known.remove(&id);
         Some(ShareDone::Unbound(id))
     }
 
