@@ -179,14 +179,7 @@ impl AssignmentTail {
             items.extend(self.fetch(&wanted).await);
             items.sort_unstable_by_key(|item| item.position);
         }
-        let with_message = |assigned: Assigned| {
-            let at = items.binary_search_by_key(&assigned.position, |item| item.position);
-            AssignedMessage {
-                message: at.ok().map(|at| items[at].clone()),
-                assigned,
-            }
-        };
-        assigned.into_iter().map(with_message).collect()
+        pair(assigned, items)
     }
 
     /// Fetches as many of these messages as fit into one response, to bound memory. Connections fetch the rest when they have capacity.
@@ -202,6 +195,26 @@ impl AssignmentTail {
             }
         }
     }
+}
+
+/// Gives each assignment its message. `items` must be ascending.
+fn pair(assigned: Vec<Assigned>, items: Vec<LogMessage>) -> Vec<AssignedMessage> {
+    let positions = assigned.iter().map(|it| it.position);
+    if positions.eq(items.iter().map(|it| it.position)) {
+        // Usually each message has one assignment, which can take it without a clone.
+        let pairs = assigned.into_iter().zip(items.into_iter().map(Some));
+        return Vec::from_iter(
+            pairs.map(|(assigned, message)| AssignedMessage { assigned, message }),
+        );
+    }
+    let with_message = |assigned: Assigned| {
+        let at = items.binary_search_by_key(&assigned.position, |item| item.position);
+        AssignedMessage {
+            message: at.ok().map(|at| items[at].clone()),
+            assigned,
+        }
+    };
+    assigned.into_iter().map(with_message).collect()
 }
 
 /// Waits until a node has assignments above the log index `after`, and returns them with the index up to which they are complete.
@@ -299,6 +312,35 @@ fn from_proto(assigned: proto::Dealt) -> Option<Assigned> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kit::replicas::publish;
+
+    #[test]
+    fn each_assignment_gets_the_message_at_its_position() {
+        let item = |&position: &u64| {
+            let publish = publish("publisher", "a", QoS::AtLeastOnce, bytes::Bytes::new());
+            LogMessage::new(PartitionId(0), Position(position), publish)
+        };
+        let assignment = |&position: &u64| {
+            let assigned = proto::Dealt {
+                filter: "$share/g/a".to_owned(),
+                position,
+                ..proto::Dealt::default()
+            };
+            from_proto(assigned).expect("valid")
+        };
+        let found = [1, 2, 3];
+        for wanted in [&found[..], &[3, 1, 2], &[1, 1, 2, 3], &[1, 2, 3, 4]] {
+            let assigned = wanted.iter().map(assignment).collect();
+            let pairs = pair(assigned, found.iter().map(item).collect());
+            let got = pairs
+                .into_iter()
+                .map(|it| (it.assigned.position.0, it.message.map(|it| it.position.0)));
+            let expected = wanted
+                .iter()
+                .map(|it| (*it, found.contains(it).then_some(*it)));
+            assert_eq!(Vec::from_iter(got), Vec::from_iter(expected));
+        }
+    }
 
     #[test]
     fn a_read_that_is_repeated_from_its_first_chunk_returns_only_the_rest() {

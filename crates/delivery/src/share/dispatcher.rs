@@ -219,10 +219,14 @@ impl Dispatcher {
     }
 
     fn handle_entry(&mut self, entry: &Entry) {
-        for (position, message) in entry.queueable() {
-            self.by_topic.for_each_match(&message.topic, |id| {
+        // A publisher's burst lies together in the entry, and its topic is matched once.
+        for burst in entry.queueable().chunk_by(|a, b| a.1.topic == b.1.topic) {
+            let topic = &burst[0].1.topic;
+            self.by_topic.for_each_match(topic, |id| {
                 if let Some(pending) = self.groups.get_mut(&id).filter(|it| it.is_live) {
-                    pending.handle_message(position, message.qos, &message.topic);
+                    for (position, message) in burst {
+                        pending.handle_message(*position, message.qos, topic);
+                    }
                     self.active.insert(id);
                 }
             });
