@@ -25,11 +25,14 @@ struct Grant {
     may_publish: bool,
     history: VisibleHistory,
     receipts: bool,
-    /// A checksum of the text `data`, by which a connection notices a change. It fills padding.
+    /// A checksum of the text `data`, by which a connection notices a change.
     data_digest: u32,
     /// The positions at the join.
     since: Box<[(PartitionId, Position)]>,
 }
+
+// Every connection has a grant for each membership, so the small fields must share eight bytes.
+const _: () = assert!(size_of::<Grant>() <= size_of::<TopicFilter>() + 24);
 
 impl UserMemberships {
     /// Reads them from the user's partition, with every change that was committed before the call.

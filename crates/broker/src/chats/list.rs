@@ -259,7 +259,7 @@ impl Chats {
             row.index = point.indexes.get(&row.partition).map_or(0, |it| *it);
         }
         let mut is_partial = since.is_some() && first.is_some_and(|it| it.1);
-        let (last, point) = if let Some((page, (first, _))) = known.zip(first) {
+        let (last, mut point) = if let Some((page, (first, _))) = known.zip(first) {
             let mut point = first.clone();
             point.is_unreliable |= !self.fill_known(user, query, page, &mut rows).await?;
             let last = page.places().last().filter(|it| it.1.is_some());
@@ -292,7 +292,6 @@ impl Chats {
         if self.cluster.allows(Version::LIVE_CHATS)
             && cursor.as_ref().is_none_or(|it| it.first.is_some())
         {
-            let mut point = point;
             point.is_unreliable |= list.chats.iter().any(|it| it.incomplete);
             let sync = point.encode(&owner);
             (list.cursor_prefix, list.sync) = (Cursor::prefix(&sync, is_partial), Some(sync));

@@ -258,3 +258,23 @@ fn lines_that_contradict_others_are_refused() {
         assert!(found.starts_with(expected), "{found}");
     }
 }
+
+#[test]
+fn the_texts_of_a_membership_are_imported_within_their_limit() {
+    let line = |filter: &str, fields: &str| {
+        format!(r#"{{"type":"membership","user":"ann","filter":"{filter}",{fields}}}"#)
+    };
+    let lines = [
+        line("a", r#""data":{"role":1},"private":"""#),
+        line("b/#", r#""data":"x","private":null"#),
+    ];
+    let texts = import(&lines).unwrap().memberships("ann").into_iter();
+    let texts = texts.map(|it| [it.texts.data, it.texts.private]);
+    let texts = Vec::from_iter(texts.flatten().map(|it| it.as_ref().map(String::from)));
+    let expected = [Some(r#"{"role":1}"#), Some(""), Some("x"), None];
+    assert_eq!(texts, expected.map(|it| it.map(String::from)));
+    let long = format!(r#""data":"{}""#, "x".repeat(513));
+    for invalid in [line("a", &long), line("b/#", r#""private":"x""#)] {
+        assert!(import(&[invalid]).is_err());
+    }
+}

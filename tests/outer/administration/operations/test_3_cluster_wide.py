@@ -97,6 +97,9 @@ def test_all_nodes_agree_on_messages(rig: Rig) -> None:
     rig.always("history show chat/1", column("messages", "id"), sent)
     rig.api("PUT /users/ann/chats/chat%2F1", {"read": sent[0]})
     rig.always("membership chats ann", column("chats", "unread"), [3])
+    rig.always("POST /unread", itemgetter("users"), {"ann": {"unread": 3, "chats": 1, "mentions": 0}}, body={"users": ["ann"]})
+    rig.ctl("membership private ann chat/1 pinned")
+    rig.always("membership chats ann", column("chats", "private"), ["pinned"])
     rig.always("retained show chat/1", itemgetter("payload_text"), NAMES[-1])
     tree = Api("127.0.0.1", rig.shipped.http, rig.nodes[0].token).attempt("GET", "/topic-tree?filter=chat/1&seconds=1")
     assert column("topics", "topic")(json.loads(tree.text.splitlines()[0])) == ["chat/1"]

@@ -72,7 +72,9 @@ def test_a_watch_reports_receipts_typing_presence_and_members(cluster: Cluster) 
     first.api.join([("rae", chat), ("sam", chat)], receipts=True)
     first.api.join([("shy", chat)])
     rae = device(first, "rae")
-    assert ask(rae, chat, watch=True)["members"] == [{"user": "rae", "read": None, "online": True}, {"user": "sam", "read": None, "online": False}]
+    joined = first.api.chats("rae")["chats"][0]["joined"]
+    members = [{"user": user, "joined": joined, "read": None, "online": user == "rae"} for user in ("rae", "sam")]
+    assert ask(rae, chat, watch=True)["members"] == members
     for user, request in ((user, request) for user in ("shy", "nobody") for request in ("watch", "typing")):
         assert ask(device(second, user), chat, **{request: True})["code"] == "not_authorized"
     sam, times = device(second, "sam"), []
@@ -87,7 +89,7 @@ def test_a_watch_reports_receipts_typing_presence_and_members(cluster: Cluster) 
             assert (got["event"], got["user"]) == (event, "sam")
             times.append(time.monotonic() - began)
     third.api.join([("tom", chat)], receipts=True)
-    notice(rae, "member_joined", user="tom", read=None, online=False)
+    assert notice(rae, "member_joined", user="tom", read=None, online=False)["joined"] > message > joined
     third.api.join([("tom", chat)])
     notice(rae, "member_left", user="tom")
 
@@ -117,6 +119,10 @@ def test_watches_and_their_members_are_limited(cluster: Cluster) -> None:
     notice(uma, "stale", topic=chats[0])
     crowd = ask(uma, chats[0], watch=True)
     assert (len(crowd["members"]), crowd["more"]) == (1000, True)
+    # This leave brings uma among the first 1,000 names.
+    node.api.leave([("fan0000", chats[0])])
+    changes = (it for it in iter(lambda: json.loads(take(uma, "$chats/")), None) if it["event"] != "presence")
+    assert next(changes) == {"event": "member_left", "topic": chats[0], "user": "fan0000"}
 
 
 def test_a_busy_member_does_not_use_up_the_notices_of_a_chat(cluster: Cluster) -> None:

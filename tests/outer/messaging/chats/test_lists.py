@@ -1,7 +1,10 @@
-"""The chat list, receipts and bad input, for MQTT 3.1.1 devices."""
+"""The chat list, badges, receipts and bad input, for MQTT 3.1.1 devices."""
 
+import itertools
 import json
 import time
+from functools import partial
+from typing import Any
 
 import pytest
 
@@ -38,6 +41,64 @@ def test_the_list_is_ordered_by_activity_in_pages_also_over_http_and_in_ctl(clus
     assert stable(second.api.get("/users/ann/chats?count_max=2")["chats"]) == stable(rows)
     table = first.ctl("membership", "chats", "ann").stdout
     assert table.splitlines()[2].split()[:2] == [chats[23], "3"]
+
+
+def test_the_work_for_a_whole_list_is_linear_at_every_page_size(cluster: Cluster) -> None:
+    chats = [f"chat/linear/{number}" for number in range(240)]
+    cluster.nodes[0].api.join([("gil", chat) for chat in chats])
+    sync = cluster.nodes[0].api.chats("gil")["sync"]
+    cluster.nodes[0].api.call("POST", "/publish", {"messages": [{"topic": chat, "qos": 1} for chat in chats[::2]]})
+    expected = [it["topic"] for it in cluster.nodes[0].api.chats("gil")["chats"]]
+    phone, nodes = device(cluster.nodes[1], "gil"), itertools.cycle(cluster.nodes)
+
+    def balanced(**query: Any) -> Any:
+        return next(nodes).api.chats("gil", **{name: value for name, value in query.items() if value})
+
+    # The first page reads all chats, and so does one further page on each node.
+    for request, query, whole_reads in (
+        (balanced, {"limit": 10}, 4), (balanced, {"limit": 7, "since": sync}, 4),
+        (partial(ask, phone), {"limit": 10}, 2), (partial(ask, phone), {"bytes_max": 6000}, 2),
+    ):
+        before, listed, page = cluster.metric("magpie_chat_rows_read_total"), [], {"next": None}
+        while not listed or page["next"]:
+            page = request(after=page["next"], **query)
+            listed += [it["topic"] for it in page["chats"]]
+        assert listed == expected[:120 if "since" in query else 240]
+        # A limit on the size drops some of the rows that were read.
+        assert cluster.metric("magpie_chat_rows_read_total") - before <= (whole_reads + (3 if "bytes_max" in query else 1)) * len(chats), query
+
+
+def test_a_chat_that_is_left_between_pages_has_no_row_and_is_no_longer_unchanged(cluster: Cluster) -> None:
+    api = cluster.nodes[0].api
+    api.join([("hal", f"chat/left/{number}") for number in range(5)])
+    order = [it["topic"] for it in api.chats("hal")["chats"]]
+    pages = api.pages("/users/hal/chats", limit=1)
+    seen = [next(pages), next(pages)]
+    api.leave([("hal", order[2])])
+    seen += pages
+    assert [it["topic"] for page in seen for it in page["chats"]] == order[:2] + order[3:]
+    api.join([("hal", order[2])])
+    assert sorted(it["topic"] for it in api.chats("hal", since=seen[-1]["sync"])["chats"]) == sorted(order)
+
+
+def test_badges_are_sums_over_unmuted_chats_and_say_when_they_are_lower_bounds(cluster: Cluster) -> None:
+    api, users = cluster.nodes[0].api, [f"badged{number}" for number in range(70)]
+    api.join([(user, "chat/badge/all") for user in users] + [(users[0], f"chat/badge/{number}") for number in range(200)])
+    api.join([(users[1], "chat/badge/busy"), (users[2], "chat/badge/#")])
+    api.publish("chat/badge/all", sender=users[3], mentions=[users[4], users[5]])
+    api.call("POST", "/publish", {"messages": [{"topic": f"chat/badge/{it}", "qos": 1} for it in [*range(200), *["busy"] * 101]]})
+    api.call("PUT", marker_path(users[4], "chat/badge/all"), {"muted_until_ms": 1 << 50})
+    expected = {user: {"unread": 1, "chats": 1, "mentions": 0} for user in users} | {
+        users[0]: {"unread": 201, "chats": 201, "mentions": 0},
+        users[1]: {"unread": 101, "chats": 2, "mentions": 0, "more": True},
+        users[3]: {"unread": 0, "chats": 0, "mentions": 0},
+        users[4]: {"unread": 0, "chats": 0, "mentions": 1},
+        users[5]: {"unread": 1, "chats": 1, "mentions": 1},
+    }
+    assert cluster.nodes[1].api.call("POST", "/unread", {"users": [*users, users[5]]}) == {"users": expected}
+    assert api.call("POST", "/unread", {"users": []}) == {"users": {}}
+    assert api.call("POST", "/unread", {"users": ["x"] * 1001}, 400)["field"] == "users"
+    assert api.call("POST", "/unread", {"users": ["x", "\0"]}, 400)["field"] == "users[1]"
 
 
 def test_members_with_receipts_read_each_others_markers(cluster: Cluster) -> None:

@@ -30,6 +30,7 @@ SETTINGS = {
 }
 PUSH_FILTER = "$events/push/+"
 SECRET = "Q7xk2LwZ9pVb4NcT"
+TEXTS = {"data": '{"role": "owner"}', "private": "é\0" * 170}
 
 
 @pytest.mark.parametrize("seed_offset", [0, *(pytest.param(offset, marks=pytest.mark.long) for offset in range(1, 20))])
@@ -42,7 +43,8 @@ def test_import_restore_dump_and_import_give_the_chats_of_the_model(magpie, seed
         {"type": "rule", "filter": "chat/+", **LIMITS},
         # This rule records the push events from the node's first moment on, and each would name the bot.
         {"type": "rule", "filter": PUSH_FILTER, "for_s": 3600},
-        {"type": "membership", "user": "bot", "filter": "chat/+"},
+        {"type": "membership", "user": "bot", "filter": "chat/+", "data": ""},
+        {"type": "membership", "user": "pinner", "filter": "pinned", **TEXTS},
         {"type": "message", "topic": "chat/secret", "time_ms": now_ms - 1000, "payload": SECRET},
         {"type": "message", "topic": "chat/fading", "time_ms": now_ms - DAY_MS, "expiry_s": 86_400 + 8},
     ]
@@ -66,6 +68,7 @@ def test_import_restore_dump_and_import_give_the_chats_of_the_model(magpie, seed
     ids = {(topic, number): id_map[topic, old_id] for (topic, number), old_id in ids.items() if (topic, old_id) in id_map}
     with restored(magpie, tmp_path / "second", SETTINGS) as node:
         Oracle(node, chats, ids).check("after the second import")
+        assert node.api.chats("pinner")["chats"][0].items() >= TEXTS.items()
         check_equal("the second dump", without_ids(node.ctl("dump", seconds=180).stdout), without_ids(first_dump))
     print(f"{sum(len(chat.messages) for chat in chats)} messages, from {partitions} to {other_partitions} partitions")
 

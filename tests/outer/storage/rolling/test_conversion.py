@@ -24,6 +24,9 @@ def test_a_node_that_dies_in_the_conversion_loses_no_membership(magpie):
         api = nodes[0].api
         mention = api.publish(CHAT, user_properties={"magpie-mention": "cem"})
         assert api.attempt("PUT", marker_path("cem", CHAT), {"clear": mention}).status in (400, 409)
+        api.call("PUT", marker_path("cem", CHAT), {"private": "x"}, 409)
+        for field in ({"data": None}, {"if": "present"}):
+            assert "format 8" in api.call("POST", "/memberships", {"add": [{"user": "cem", "filter": CHAT, **field}]}, 409)["error"]
         [row] = api.chats("cem")["chats"]
         assert (row.get("mentions", 0), row["newest"]["id"]) == (0, mention), "a mention or a clear has an effect before data format 7"
         assert not any((node.directory / "memberships").exists() for node in nodes), "memberships are in files before the format allows it"

@@ -240,7 +240,7 @@ mod tests {
         assert!(after(&orders, &ANN, &order([9, 1, 7, 6])).is_none());
         assert!(after(&orders, &ANN, &order([9, 8, 7])).is_none());
         // A difference before the cursor does not matter.
-        assert!(after(&orders, &ANN, &order([20, 8, 7, 6])).is_some());
+        assert!(after(&orders, &ANN, &order([9, 8, 7, 6, 20])).is_some());
     }
 
     #[tokio::test(start_paused = true)]

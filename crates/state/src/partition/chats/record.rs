@@ -47,7 +47,7 @@ pub struct Marker {
     /// The end of the mute, in Unix milliseconds.
     pub muted_until_ms: u64,
     /// The log index of the last change of the marker, the mute, the options or a text, or of
-    /// the join; 0 if that was before data format 6.
+    /// the join. A data format below 6 leaves it at 0.
     pub changed_at: u64,
     /// The [receipt](TopicMembership::receipt), if it is not the one that the option `receipts`
     /// implies. It takes space only after that option has changed. Since data format 7.
