@@ -1,4 +1,5 @@
-//! The tables as rows of a checkpoint or snapshot: one for each user, rule, ban, revocation and API key.
+//! The tables as rows of a checkpoint or snapshot: one for each user, rule, ban, revocation and API
+//! key.
 
 use std::sync::Arc;
 

@@ -78,7 +78,8 @@ pub struct HistoryRule {
     /// Whether it refuses the QoS 0 and the retained messages of MQTT clients.
     #[serde(default)]
     pub only_stored: bool,
-    /// The Message Expiry Intervals that MQTT clients may use, in seconds; empty if all are allowed.
+    /// The Message Expiry Intervals that MQTT clients may use, in seconds; empty if all are
+    /// allowed.
     #[serde(default)]
     pub expiry_intervals_s: Vec<u32>,
     /// When the rule was created, as Unix time in milliseconds.
@@ -115,9 +116,9 @@ pub struct HistoryLimits {
     /// Refuses the QoS 0 and the retained messages of MQTT clients, even with `qos0`. By default
     /// false for a new rule, and unchanged for an existing one.
     pub only_stored: Option<bool>,
-    /// Up to 8 Message Expiry Intervals that MQTT clients may use, in seconds. A message without one
-    /// is always allowed. By default empty for a new rule, which allows all, and unchanged for an
-    /// existing one.
+    /// Up to 8 Message Expiry Intervals that MQTT clients may use, in seconds. A message without
+    /// one is always allowed. By default empty for a new rule, which allows all, and unchanged for
+    /// an existing one.
     pub expiry_intervals_s: Option<Vec<u32>>,
 }
 

@@ -145,8 +145,8 @@ impl Access {
             .is_some()
     }
 
-    /// The reason to disconnect an authenticated client under `policy`: it is banned, its certificate or
-    /// token is revoked, or its user was deleted or changed.
+    /// The reason to disconnect an authenticated client under `policy`: it is banned, its
+    /// certificate or token is revoked, or its user was deleted or changed.
     pub(crate) fn eviction_reason(
         &self,
         policy: &Policy,

@@ -1,4 +1,5 @@
-//! Applies changes of users, ACL rules, bans and revoked tokens to the clients that are already connected.
+//! Applies changes of users, ACL rules, bans and revoked tokens to the clients that are already
+//! connected.
 //!
 //! One task per node follows the policy. It disconnects clients that are banned or whose user changed. It does not know their subscriptions: each
 //! connection task rechecks its own.

@@ -197,7 +197,7 @@ impl Driver {
     /// Applies a re-authentication: rechecks the subscriptions under the new permissions, and adds those that only the new credentials name. Those
     /// that the old credentials also named are not added, because the client may have unsubscribed.
     fn reauthenticated(&mut self, before: &Identity, now: Instant) {
-        // `auth::revocation` may have checked the old identity against a policy newer than `admit`'s.
+        // A revocation that came after the check in `admit` may have seen only the old identity.
         if let Some(why) = self.lost_access() {
             return self.session.handle_close(why, now);
         }

@@ -134,7 +134,8 @@ enum Command {
     RevokeTokens(tokens::RevokeArgs),
     /// Erase a user's memberships, sessions, queued messages, connections and retained messages
     ///
-    /// A user who can still authenticate can reconnect with a new session: first revoke the user's tokens, or remove or ban the user. Asks for confirmation on a terminal.
+    /// A user who can still authenticate can reconnect with a new session: first revoke the user's
+    /// tokens, or remove or ban the user. Asks for confirmation on a terminal.
     Erase(devices::EraseArgs),
     /// List the users
     List {
