@@ -16,6 +16,7 @@ use bytes::Bytes;
 use magpie_codec::ClusterMark;
 use magpie_partitions::Error;
 use magpie_raft::{ClusterFormat, Observer};
+use magpie_rpc::CallStreams;
 use magpie_state::control::{
     ControlAnswer, ControlCommand, ControlState, MemberState, Service, Settings,
 };
@@ -23,6 +24,7 @@ use magpie_state::{HistoryRule, Incarnation, NodeId, NodeIncarnation, Version};
 use magpie_task::OpaqueArc;
 use tokio::sync::watch;
 
+use crate::proto::{ControlIndexReply, ControlIndexRequest};
 use crate::this_node::ThisNode;
 
 /// Reads and changes the replicated control state. Cheap to clone.
@@ -30,6 +32,8 @@ use crate::this_node::ThisNode;
 pub struct ControlGroup {
     pub(crate) node: OpaqueArc<ThisNode>,
     view: OpaqueArc<View>,
+    /// The streams on which this node asks the leader for read indexes.
+    pub(crate) reads: OpaqueArc<CallStreams<ControlIndexRequest, ControlIndexReply>>,
 }
 
 /// The incarnation and state of each member.
@@ -80,7 +84,8 @@ impl ControlGroup {
             changes: Arc::default(),
             incarnations: Arc::default(),
         });
-        let this = Self { node, view };
+        let reads = OpaqueArc::default();
+        let this = Self { node, view, reads };
         this.set_doorkeeper();
         this
     }

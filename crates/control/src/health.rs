@@ -253,6 +253,7 @@ impl Health {
                     self.control.until_current().await;
                 }
                 self.renewed.send_replace(Some(began));
+                self.control.reads.close_unused();
                 next.await;
             }
         };

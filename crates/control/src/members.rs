@@ -28,6 +28,7 @@ use std::sync::Arc;
 use addresses::AddressBook;
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_raft::{GroupId, Metrics, Reach};
+use magpie_rpc::CallStreams;
 use magpie_state::control::{Member, Slowness};
 use magpie_state::{NodeId, NodeIncarnation, PartitionId};
 use magpie_task::OpaqueArc;
@@ -40,6 +41,7 @@ use self::contacts::Contacts;
 use self::probes::Measured;
 use self::restarts::Restarts;
 use crate::group::ControlGroup;
+use crate::proto::{PingReply, PingRequest};
 use crate::this_node::ThisNode;
 
 /// This node's knowledge of the other members. Unlike the control state, it needs no quorum to change. Cheap to clone.
@@ -48,6 +50,7 @@ pub struct Members {
     pub(crate) node: OpaqueArc<ThisNode>,
     pub(crate) control: ControlGroup,
     pub(crate) peers: Peers,
+    pub(crate) pings: OpaqueArc<CallStreams<PingRequest, PingReply>>,
     pub(crate) address_book: Arc<AddressBook>,
     pub(crate) secret_check: Arc<SecretCheck>,
     pub(crate) measured: Arc<Measured>,
@@ -64,6 +67,7 @@ impl Members {
             node: control.node.clone(),
             control: control.clone(),
             peers: Peers::default(),
+            pings: OpaqueArc::default(),
             address_book: Arc::default(),
             secret_check: Arc::default(),
             measured: Arc::default(),

@@ -50,6 +50,7 @@ impl Pinger {
     pub(crate) async fn ping_all(self) {
         loop {
             self.members.confirm_own();
+            self.members.pings.close_unused();
             self.members
                 .peers
                 .begin_round(self.node.config.quorum_lost_after);
@@ -99,12 +100,14 @@ impl Pinger {
     /// Sends one ping. The reply counts as evidence only for the time at which the ping was sent.
     async fn ping(self, node: NodeId) {
         let asked = Instant::now();
-        let channel = self.node.channels.to(node, Purpose::Control);
-        let mut client = MembershipClient::new(channel);
-        let call = client.ping(proto::PingRequest {
+        let client = || MembershipClient::new(self.node.channels.to(node, Purpose::Control));
+        let request = proto::PingRequest {
             hears_callee: self.members.hears(node),
             ..Default::default()
-        });
+        };
+        let open = |all| async { client().stream_ping(all).await };
+        let unary = |one| async { client().ping(one).await };
+        let call = self.members.pings.call(node, request, open, unary);
         let mut call = pin!(timeout(self.node.config.quorum_lost_after, call));
         let outcome = match timeout(self.relays.ping_late_after(), &mut call).await {
             Ok(outcome) => outcome,
@@ -121,7 +124,7 @@ impl Pinger {
             }
         };
         let answer = match outcome {
-            Ok(Ok(reply)) => Some(self.learn(node, asked, &reply.into_inner())),
+            Ok(Ok(reply)) => Some(self.learn(node, asked, &reply)),
             Ok(Err(status)) if status.code() == Code::PermissionDenied => {
                 // The peer considers this incarnation ended. A new announcement lets the control group decide.
                 self.announcer.incarnation_rejected.notify_one();

@@ -7,13 +7,15 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magpie_rpc::CallStreams;
+use magpie_state::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tonic::{Code, Status};
 
-use super::heartbeat_streams::Streams;
 use super::proto::{
-    AppendReply, AppendRequest, Heartbeat, HeartbeatResult, HeartbeatsRequest, LogId,
+    AppendReply, AppendRequest, Heartbeat, HeartbeatResult, HeartbeatsReply, HeartbeatsRequest,
+    LogId,
 };
 use super::wire::Client;
 
@@ -27,7 +29,7 @@ type Reply = oneshot::Sender<Result<AppendReply, Status>>;
 pub(super) struct Heartbeats {
     state: Mutex<State>,
     is_complete: Notify,
-    pub(super) streams: Streams,
+    pub(super) streams: CallStreams<HeartbeatsRequest, HeartbeatsReply>,
 }
 
 #[derive(Default)]
@@ -90,19 +92,32 @@ impl Heartbeats {
         }
     }
 
+    /// Sends a batch on a stream that stays open, and returns the reply.
+    pub(super) async fn call(
+        &self,
+        node: NodeId,
+        client: &Client,
+        batch: HeartbeatsRequest,
+    ) -> Result<HeartbeatsReply, Status> {
+        let open = |all| async { client.clone().stream_heartbeats(all).await };
+        let unary = |one| async { client.clone().heartbeats(one).await };
+        self.streams.call(node, batch, open, unary).await
+    }
+
     async fn send_extra(self: Arc<Self>, node: u64, within: Duration) {
         // The groups that are ready get to add their heartbeats first.
         tokio::task::yield_now().await;
         let batch = self.state.lock().extra.remove(&node);
-        if let Some(batch) = batch.filter(|it| it.heartbeats.len() > 1) {
+        if let Some(batch) = batch {
             batch.send(self, within, false).await;
         }
     }
 }
 
 impl Follower {
-    /// Sends a heartbeat with others. `None` if the caller must send it alone: between rounds, because it has no company or got no reply; or
-    /// because the node's release takes no batches. `within` is the timeout between rounds.
+    /// Sends a heartbeat with others. `None` if the caller must send it alone: between rounds,
+    /// because it got no reply; or because the node's release takes no batches. `within` is the
+    /// timeout between rounds.
     pub(super) async fn send(
         &self,
         client: &Client,
@@ -158,13 +173,13 @@ impl Drop for Follower {
 
 impl Batch {
     /// A follower gives a group less time in a batch than alone. So unless the batch `is_periodic`, a heartbeat that was left out is sent again.
-    async fn send(mut self, all: Arc<Heartbeats>, within: Duration, is_periodic: bool) {
+    async fn send(self, all: Arc<Heartbeats>, within: Duration, is_periodic: bool) {
         let heartbeats = self.heartbeats;
         let request = HeartbeatsRequest {
             heartbeats,
             votes_of: Vec::new(),
         };
-        let call = all.streams.send(self.node, &mut self.client, request);
+        let call = all.call(NodeId(self.node), &self.client, request);
         let results = match tokio::time::timeout(within, call).await {
             Ok(Err(status)) if status.code() == Code::Unimplemented => return,
             Ok(Ok(reply)) => reply.results,
@@ -189,7 +204,7 @@ mod tests {
 
     use futures::FutureExt as _;
     use magpie_rpc::{Channels, Directory, Identity, Purpose, Secret};
-    use magpie_state::{Incarnation, NodeId};
+    use magpie_state::Incarnation;
 
     use super::*;
 

@@ -21,7 +21,6 @@ mod entry;
 mod erase;
 mod format;
 mod group;
-mod heartbeat_streams;
 mod heartbeats;
 mod incoming_appends;
 mod leadership;

@@ -500,16 +500,17 @@ impl RaftRpcs for Service {
         &self,
         request: Request<Streaming<HeartbeatsRequest>>,
     ) -> Result<Response<Self::StreamHeartbeatsStream>, Status> {
-        let (peer, guard) = (Peer::of(&request)?, self.guard.clone());
         let registry = self.registry.clone();
         let mut has_groups = registry.has_groups.subscribe();
-        let stopped = async move { has_groups.wait_for(|it| !it).await.is_ok() };
-        let replies = request.into_inner().take_until(stopped).then(move |batch| {
-            // A leader that has been declared down since it opened the stream must lose its leases.
-            let (admitted, registry) = (guard.ask_doorkeeper(&peer), registry.clone());
-            async move { Ok(registry.reply_to(peer.node, admitted.and(batch)?).await) }
-        });
-        Ok(Response::new(replies.boxed()))
+        let stopped = async move {
+            let _ = has_groups.wait_for(|it| !it).await;
+        };
+        // A leader that has been declared down since it opened the stream loses its leases.
+        self.guard
+            .answer_each(request, stopped, move |peer, batch| {
+                let registry = registry.clone();
+                async move { Ok(registry.reply_to(peer.node, batch).await) }
+            })
     }
 
     async fn vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteReply>, Status> {

@@ -5,6 +5,7 @@
 //! services that check them with a [`Guard`].
 
 mod admitted;
+mod call_streams;
 mod cancellable_socket;
 mod channels;
 mod directory;
@@ -15,6 +16,7 @@ mod serve;
 mod socket;
 mod tls;
 
+pub use call_streams::{CallStreams, Replies};
 pub use channels::{Channels, PeerChannel, Purpose, Tunnel};
 pub use directory::Directory;
 pub use guard::{Guard, MemberGuard, Peer, PeerSecrets, StrangerGuard};

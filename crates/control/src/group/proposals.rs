@@ -160,9 +160,12 @@ impl ControlGroup {
         if leader == self.node.id() {
             return self.read_index_here().await;
         }
-        let mut client = MembershipClient::new(self.node.channels.to(leader, Purpose::Forwarding));
-        match client.control_index(proto::ControlIndexRequest {}).await {
-            Ok(reply) => Some(reply.into_inner().index).filter(|index| *index > 0),
+        let client = || MembershipClient::new(self.node.channels.to(leader, Purpose::Forwarding));
+        let open = |all| async { client().stream_control_index(all).await };
+        let unary = |one| async move { client().control_index(one).await };
+        let request = proto::ControlIndexRequest {};
+        match self.reads.call(leader, request, open, unary).await {
+            Ok(reply) => Some(reply.index).filter(|index| *index > 0),
             // The leader runs release 0.2.0, so there are no API keys yet, and only they need a current policy.
             Err(status) => (status.code() == tonic::Code::Unimplemented).then_some(0),
         }

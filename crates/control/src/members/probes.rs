@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magpie_rpc::Purpose;
+use magpie_rpc::{CallStreams, Purpose};
 use magpie_state::control::{Member, Slowness};
 use magpie_state::{NodeId, NodeIncarnation};
 use magpie_storage::{Log, Space};
@@ -23,7 +23,7 @@ use super::delays::{Delays, WEIGHT_MAX, millis};
 use super::relay::Relays;
 use crate::members::Members;
 use crate::proto::membership_client::MembershipClient;
-use crate::proto::{LinkVitals, ProbeRequest, Rating, Vitals};
+use crate::proto::{LinkVitals, ProbeReply, ProbeRequest, Rating, Vitals};
 
 /// A call waits for a node's scheduler up to this many times.
 pub(crate) const LAGS_PER_CALL: u32 = 8;
@@ -208,17 +208,9 @@ impl Prober {
     }
 
     async fn probe_link(self, id: NodeIncarnation, link: Arc<Link>) {
-        let is_wanted = || self.members.measured.links.lock().contains_key(&id);
-        let call = async |purpose| {
-            let mut client = MembershipClient::new(self.members.node.channels.to(id.node, purpose));
-            // HTTP/2 keep-alive ends a call on a dead connection. An older release lacks the call.
-            while let Err(status) = client.probe(ProbeRequest {}).await
-                && status.code() != Code::Unimplemented
-                && is_wanted()
-            {
-                Backoff::Background.pause().await;
-            }
-        };
+        let is_wanted = || self.is_probed(id);
+        let log = CallStreams::default();
+        let forwarding = CallStreams::default();
         let ping_padded = async || {
             while is_wanted() {
                 let channel = self.members.node.channels.to(id.node, Purpose::Probe);
@@ -231,7 +223,12 @@ impl Prober {
         let is_alive = || self.members.is_reachable(id);
         let small = async {
             while is_wanted() {
-                let calls = async { tokio::join!(call(Purpose::Log), call(Purpose::Forwarding)) };
+                let calls = async {
+                    tokio::join!(
+                        self.call(id, Purpose::Log, &log),
+                        self.call(id, Purpose::Forwarding, &forwarding)
+                    )
+                };
                 let calls = self.watch_route(id.node, calls);
                 self.measure(&link.calls, calls, is_alive).await;
                 self.tick().await;
@@ -245,6 +242,29 @@ impl Prober {
             }
         };
         tokio::join!(Box::pin(small), Box::pin(large));
+    }
+
+    fn is_probed(&self, id: NodeIncarnation) -> bool {
+        self.members.measured.links.lock().contains_key(&id)
+    }
+
+    /// Repeats a call on the connection for `purpose` until it is answered.
+    async fn call(
+        &self,
+        id: NodeIncarnation,
+        purpose: Purpose,
+        stream: &CallStreams<ProbeRequest, ProbeReply>,
+    ) {
+        let client = || MembershipClient::new(self.members.node.channels.to(id.node, purpose));
+        let open = |all| async { client().stream_probe(all).await };
+        let unary = |one| async move { client().probe(one).await };
+        // HTTP/2 keep-alive ends a call on a dead connection. An older release lacks the call.
+        while let Err(status) = stream.call(id.node, ProbeRequest {}, open, unary).await
+            && status.code() != Code::Unimplemented
+            && self.is_probed(id)
+        {
+            Backoff::Background.pause().await;
+        }
     }
 
     /// Looks for a better route to `node` for as long as `probe` hangs. Returns the probe's end.

@@ -53,6 +53,7 @@ impl Members {
     pub fn set_secrets(&self, first: Secret, second: Option<Secret>) {
         self.node.guard.set_secrets(first, second);
         self.secret_check.members.lock().clear();
+        self.pings.close_all();
         let within = self.node.config.down_after;
         for channel in self.node.channels.all() {
             magpie_task::spawn(async move {

@@ -115,12 +115,8 @@ impl Queries {
         if node == self.channels.identity().node {
             return Some(self.registry.reply_to(node, request).await);
         }
-        let mut client = Client::new(self.channels.to(node, Purpose::Control));
+        let client = Client::new(self.channels.to(node, Purpose::Control));
         let heartbeats = self.registry.heartbeats();
-        heartbeats
-            .streams
-            .send(node.0, &mut client, request)
-            .await
-            .ok()
+        heartbeats.call(node, &client, request).await.ok()
     }
 }

@@ -11,7 +11,6 @@ use tonic::{Code, Status};
 use super::harness::{GROUP, Node, Nodes, SOON, eventually, quick, steady};
 use super::peer::{self, PEER};
 use crate::entry::Vote;
-use crate::heartbeat_streams::Streams;
 use crate::heartbeats::Heartbeats;
 use crate::proto::raft_client::RaftClient;
 use crate::proto::{AppendRequest, Heartbeat, HeartbeatsRequest};
@@ -53,13 +52,13 @@ fn a_round_has_a_result_for_each_group_unless_the_node_takes_no_batches() {
 }
 
 /// Sends a batch of `count` heartbeats without content, and returns the number of results.
-fn send(streams: &Streams, from: &Node, to: NodeId, count: usize) -> Result<usize, Status> {
+fn send(all: &Heartbeats, from: &Node, to: NodeId, count: usize) -> Result<usize, Status> {
     let heartbeats = vec![Heartbeat::default(); count];
     from.block_on(async {
-        let mut client = RaftClient::new(from.channels.to(to, Purpose::Control));
-        let reply = streams.send(
-            to.0,
-            &mut client,
+        let client = RaftClient::new(from.channels.to(to, Purpose::Control));
+        let reply = all.call(
+            to,
+            &client,
             HeartbeatsRequest {
                 heartbeats,
                 votes_of: Vec::new(),
@@ -72,7 +71,7 @@ fn send(streams: &Streams, from: &Node, to: NodeId, count: usize) -> Result<usiz
 #[test]
 fn batches_share_a_stream_until_it_is_unused_and_each_passes_the_doorkeeper() {
     let nodes = Nodes::start(2, steady());
-    let (from, to, streams) = (nodes.node(2), nodes.node(1), Streams::default());
+    let (from, to, all) = (nodes.node(2), nodes.node(1), Heartbeats::default());
     let checks = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&checks);
     to.guard.set_doorkeeper(move |_| {
@@ -81,42 +80,44 @@ fn batches_share_a_stream_until_it_is_unused_and_each_passes_the_doorkeeper() {
     });
     // A new stream is checked once more than its batches.
     let checks_of_a_batch = |count| {
-        assert_eq!(send(&streams, from, to.id, count).unwrap(), count);
+        assert_eq!(send(&all, from, to.id, count).unwrap(), count);
         checks.swap(0, Ordering::SeqCst)
     };
     assert_eq!(checks_of_a_batch(1), 2);
     for count in 2..10 {
-        streams.close_unused();
+        all.streams.close_unused();
         assert_eq!(checks_of_a_batch(count), 1);
     }
-    (0..6).for_each(|_| streams.close_unused());
+    (0..6).for_each(|_| all.streams.close_unused());
+    assert_eq!(checks_of_a_batch(1), 2);
+    all.streams.close_all();
     assert_eq!(checks_of_a_batch(1), 2);
 
     to.guard.set_doorkeeper(|_| Err("declared down".into()));
-    let refusal = send(&streams, from, to.id, 1).unwrap_err();
+    let refusal = send(&all, from, to.id, 1).unwrap_err();
     assert_eq!(refusal.code(), Code::PermissionDenied);
 }
 
 #[test]
 fn a_stream_is_replaced_after_a_restart_and_ends_with_the_last_group() {
     let mut nodes = Nodes::start(2, steady());
-    let streams = Streams::default();
-    assert_eq!(send(&streams, nodes.node(2), NodeId(1), 1).unwrap(), 1);
+    let all = Heartbeats::default();
+    assert_eq!(send(&all, nodes.node(2), NodeId(1), 1).unwrap(), 1);
     nodes.kill(1);
     nodes.start_node(1);
     let (from, to) = (nodes.node(2), nodes.node(1));
-    assert_eq!(send(&streams, from, to.id, 2).unwrap(), 2);
+    assert_eq!(send(&all, from, to.id, 2).unwrap(), 2);
 
     to.block_on(to.group.stop());
-    let ended = send(&streams, from, to.id, 1).unwrap_err();
-    assert_eq!(ended.message(), "the node has no running group");
+    let ended = send(&all, from, to.id, 1).unwrap_err();
+    assert_eq!(ended.message(), "the node is stopping");
 }
 
 #[test]
 fn a_node_without_streams_gets_its_batches_in_calls() {
     let nodes = Nodes::start(1, steady());
     let _streams = peer::start(nodes.node(1));
-    let reply = send(&Streams::default(), nodes.node(1), PEER, 1);
+    let reply = send(&Heartbeats::default(), nodes.node(1), PEER, 1);
     assert_eq!(reply.unwrap_err().message(), peer::NO_BATCHES);
 }
 

@@ -1,0 +1,164 @@
+//! Sends frequent calls on streams that stay open, which costs less than a request for each
+//! (ADR 49, ADR 82).
+//!
+//! A stream has at most one call in flight, so no call waits for the reply to another.
+
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use magpie_state::NodeId;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Request, Response, Status, Streaming};
+
+use super::guard::{Guard, Peer};
+
+/// A stream is closed when it has been unused for this many rounds.
+const UNUSED_ROUNDS_MAX: u8 = 5;
+
+/// The server's side of a stream of calls: one reply for each request, in order.
+pub type Replies<R> = BoxStream<'static, Result<R, Status>>;
+
+/// The client's open streams for one method, with requests `Q` and replies `R`. All calls to a node
+/// must use the same [`Purpose`](super::Purpose), because a stream stays on its connection.
+pub struct CallStreams<Q, R>(Mutex<Pool<Q, R>>);
+
+struct Pool<Q, R> {
+    /// The entries that have no call in flight, the most recently used last.
+    idle: Vec<Idle<Q, R>>,
+    /// The number of calls of [`CallStreams::close_all`].
+    generation: u64,
+}
+
+struct Idle<Q, R> {
+    node: NodeId,
+    /// `None` if the node's release lacks the streaming method. An attempt for each call would
+    /// double the round trips that pings and probes measure.
+    stream: Option<(mpsc::Sender<Q>, Streaming<R>)>,
+    unused_rounds: u8,
+}
+
+impl<Q: Clone, R> CallStreams<Q, R> {
+    /// Sends a request to `node`, and returns the reply. `open` calls the streaming method, and
+    /// `unary` the method that older releases have in its place. The request may arrive twice.
+    ///
+    /// If the caller stops waiting, the stream is closed, so that a late reply cannot be mistaken
+    /// for that of a later request.
+    ///
+    /// # Errors
+    /// A new stream or the unary call has failed.
+    pub async fn call<O, U>(
+        &self,
+        node: NodeId,
+        request: Q,
+        open: impl FnOnce(ReceiverStream<Q>) -> O,
+        unary: impl FnOnce(Q) -> U,
+    ) -> Result<R, Status>
+    where
+        O: Future<Output = Result<Response<Streaming<R>>, Status>>,
+        U: Future<Output = Result<Response<R>, Status>>,
+    {
+        let (idle, generation) = self.take(node);
+        let keep = |stream| self.keep(node, stream, generation);
+        let is_older = idle.as_ref().is_some_and(|it| it.stream.is_none());
+        // An open stream may have failed or ended since its last use.
+        if let Some((requests, mut replies)) = idle.and_then(|it| it.stream)
+            && requests.try_send(request.clone()).is_ok()
+            && let Ok(Some(reply)) = replies.message().await
+        {
+            keep(Some((requests, replies)));
+            return Ok(reply);
+        }
+        if !is_older {
+            let (requests, sent) = mpsc::channel(1);
+            // The channel is new, so it has capacity.
+            let _ = requests.try_send(request.clone());
+            match Box::pin(open(ReceiverStream::new(sent))).await {
+                Ok(replies) => {
+                    let mut replies = replies.into_inner();
+                    let reply = replies.message().await?;
+                    let reply = reply.ok_or_else(|| Status::unavailable("the node is stopping"))?;
+                    keep(Some((requests, replies)));
+                    return Ok(reply);
+                }
+                Err(status) if status.code() == Code::Unimplemented => {}
+                Err(status) => return Err(status),
+            }
+        }
+        // The restart of an upgrade makes a call fail, so the next one tries a stream again.
+        let reply = Box::pin(unary(request)).await?;
+        keep(None);
+        Ok(reply.into_inner())
+    }
+
+    /// Counts a round, and closes the streams that are no longer used.
+    pub fn close_unused(&self) {
+        self.0.lock().idle.retain_mut(|it| {
+            it.unused_rounds += 1;
+            it.unused_rounds <= UNUSED_ROUNDS_MAX
+        });
+    }
+
+    /// Makes later calls open new streams, which present the current secrets. Calls in flight
+    /// complete.
+    pub fn close_all(&self) {
+        let mut pool = self.0.lock();
+        pool.idle.clear();
+        pool.generation += 1;
+    }
+
+    fn take(&self, node: NodeId) -> (Option<Idle<Q, R>>, u64) {
+        let mut pool = self.0.lock();
+        let place = pool.idle.iter().rposition(|it| it.node == node);
+        (place.map(|at| pool.idle.remove(at)), pool.generation)
+    }
+
+    fn keep(&self, node: NodeId, stream: Option<(mpsc::Sender<Q>, Streaming<R>)>, generation: u64) {
+        let mut pool = self.0.lock();
+        if pool.generation == generation {
+            pool.idle.push(Idle {
+                node,
+                stream,
+                unused_rounds: 0,
+            });
+        }
+    }
+}
+
+impl<Q, R> Default for CallStreams<Q, R> {
+    fn default() -> Self {
+        Self(Mutex::new(Pool {
+            idle: Vec::new(),
+            generation: 0,
+        }))
+    }
+}
+
+impl Guard {
+    /// Answers each request of a [`CallStreams`] client. Each passes the doorkeeper, because the
+    /// caller may have been declared down since it opened the stream. The stream ends with
+    /// `stopped`, because a server that stops waits for it.
+    ///
+    /// # Errors
+    /// See [`Peer::of`].
+    pub fn answer_each<Q, R, F>(
+        &self,
+        request: Request<Streaming<Q>>,
+        stopped: impl Future<Output = ()> + Send + 'static,
+        answer: impl Fn(Peer, Q) -> F + Send + 'static,
+    ) -> Result<Response<Replies<R>>, Status>
+    where
+        Q: Send + 'static,
+        F: Future<Output = Result<R, Status>> + Send + 'static,
+    {
+        let peer = Peer::of(&request)?;
+        let guard = self.clone();
+        let requests = request.into_inner().take_until(stopped);
+        let replies = requests.then(move |request| {
+            let admitted = guard.ask_doorkeeper(&peer).and(request);
+            let answering = admitted.map(|it| answer(peer, it));
+            async move { answering?.await }
+        });
+        Ok(Response::new(replies.boxed()))
+    }
+}
