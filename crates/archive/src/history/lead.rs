@@ -23,14 +23,17 @@ impl HistoryTasks {
     pub(super) async fn lead(self, partition: PartitionId, group: Partition) {
         let mut control = self.control.applied();
         let mut next_round = rounds(ROUND_EVERY);
+        let mut has_rules = true;
         loop {
             tokio::select! {
                 Ok(()) = control.changed() => magpie_task::tick(ROUND_PAUSE).await,
-                () = next_round() => {}
+                () = next_round(), if has_rules => {}
+                else => return,
             }
             let revision = self.control.state(|state| state.history().revision);
+            has_rules = revision > 0;
             // The next round repeats a proposal that failed.
-            if revision > 0 {
+            if has_rules {
                 if revision > group.with_state(|it| it.history().revision()) {
                     let rules = self.control.state(|state| state.history().clone());
                     self.copy_rules(partition, &group, rules).await;

@@ -19,7 +19,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_FACTOR: u32 = 100;
 /// The intervals at which a blocking thread is visited, and at which the need for that is checked.
 const VISIT_EVERY: Duration = Duration::from_millis(25);
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const LOOK_EVERY: Duration = Duration::from_millis(400);
 /// The pool takes at most this much, and at most this fraction of the memory limit.
 const POOL_BYTES_MAX: u64 = 64 << 20;
 const POOL_DIVISOR: u64 = 32;
@@ -68,7 +68,8 @@ impl Collector {
     pub(super) async fn run(self) {
         let pool_bytes = metrics::gauge!("magpie_memory_pool_bytes");
         loop {
-            let next_look = tokio::time::Instant::now() + LOOK_EVERY;
+            // An idle node wakes at these ticks anyway, for its pings.
+            let next_look = magpie_task::tick(LOOK_EVERY).deadline();
             ALLOCATOR.release_unused();
             pool_bytes.set(ALLOCATOR.bytes() as f64);
             // The idle blocking threads take tasks in turn, so a series of tasks reaches all.

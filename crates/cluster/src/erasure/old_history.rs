@@ -12,7 +12,8 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Eraser;
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// This is a multiple of the heartbeat interval, so an idle node does not wake up for it.
+const LOOK_EVERY: Duration = Duration::from_millis(400);
 /// A paced pass reads at least this much, so that a small history is not held for days.
 const BYTES_PER_S_MIN: f64 = (8 << 20) as f64;
 

@@ -68,7 +68,7 @@ impl ControlLeader {
         repeated: &mut Option<Instant>,
     ) {
         // Applies everything committed so far before acting on the state.
-        if control.catch_up().await.is_err() {
+        if !self.is_current(control) && control.catch_up().await.is_err() {
             return;
         }
         if self.control.state(|state| state.cluster().is_none()) {
@@ -89,6 +89,14 @@ impl ControlLeader {
             self.place_partitions().await;
         }
         self.formats.lead_versions(repeated).await;
+    }
+
+    /// Whether this leader has applied its whole log, and a quorum has answered its latest
+    /// heartbeats. A read index would only repeat those heartbeats.
+    fn is_current(&self, control: &RaftGroup<ControlState>) -> bool {
+        let metrics = control.metrics();
+        let recent = self.node.config.heartbeat * 3 / 2;
+        metrics.applied == metrics.last_log && metrics.since_quorum.is_some_and(|it| it < recent)
     }
 
     /// Proposes one step. If it fails, the next round derives it again.

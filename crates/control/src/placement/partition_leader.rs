@@ -25,6 +25,8 @@ use crate::this_node::ThisNode;
 const LOG: &str = "magpie_cluster::control::partition_leader";
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// Without new entries, a round only checks the replica, and retries a proposal that has failed.
+const SETTLED_LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The timeout of a membership change or a proposal. The next round checks its outcome.
 const CHANGE_WITHIN: Duration = Duration::from_secs(5);
 /// The timeout of a leadership transfer.
@@ -65,16 +67,29 @@ impl PartitionLeader {
     /// Runs the leader's periodic tasks during one term.
     pub(crate) async fn lead_partition(self, partition: PartitionId, group: Partition) {
         let mut term = Term::default();
+        let mut applied = group.watch_applied();
+        let mut control = self.control.applied();
         loop {
+            applied.mark_unchanged();
+            control.mark_unchanged();
             self.checker.check_replica(partition, &group);
-            if self.node.has_control() {
-                self.lead_round(partition, &group, &mut term).await;
+            let is_settled =
+                self.node.has_control() && self.lead_round(partition, &group, &mut term).await;
+            let next = magpie_task::tick(LOOK_EVERY);
+            if is_settled {
+                tokio::select! {
+                    Ok(()) = applied.changed() => {}
+                    Ok(()) = control.changed() => {}
+                    () = magpie_task::tick(SETTLED_LOOK_EVERY) => {}
+                }
             }
-            magpie_task::tick(LOOK_EVERY).await;
+            next.await;
         }
     }
 
-    async fn lead_round(&self, partition: PartitionId, group: &Partition, term: &mut Term) {
+    /// Returns whether the group has its members and its preferred leader. Further work then
+    /// follows from an entry of the partition or of the control group.
+    async fn lead_round(&self, partition: PartitionId, group: &Partition, term: &mut Term) -> bool {
         // This comes first, so that a new partition has the cluster's data format by the time it serves clients.
         self.raise_partition(group).await;
         self.configure(partition, group).await;
@@ -90,13 +105,14 @@ impl PartitionLeader {
             .control
             .state(|state| state.placement().get(&partition).cloned());
         let Some(placed) = placed.filter(|placed| !placed.is_empty()) else {
-            return;
+            return false;
         };
         if !self.match_placement(partition, group, &placed).await {
-            return;
+            return false;
         }
         self.hand_to_preferred(partition, group, &placed, term)
             .await;
+        placed[0] == self.node.id()
     }
 
     /// Records the partition's number and the partition count in its state, once.

@@ -18,6 +18,9 @@ pub(crate) async fn lead(
     group: Partition,
 ) {
     loop {
+        group
+            .until(|it| it.retained().next_expiry_ms().is_some())
+            .await;
         magpie_task::tick(LOOK_EVERY).await;
         let now_ms = clock.earlier_ms();
         while control.allows(Version::RETAINED_EXPIRY)
