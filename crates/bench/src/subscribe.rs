@@ -14,7 +14,7 @@ use serde::Serialize;
 use super::process::usage_of_all;
 use super::target::{Established, Lifetime, Target, TargetArgs};
 
-/// Clients without persistent sessions subscribe to distinct topics.
+/// Clients without persistent sessions subscribe to distinct filters.
 #[derive(Args, Debug)]
 pub(crate) struct SubscribeArgs {
     /// Number of connections
@@ -29,6 +29,9 @@ pub(crate) struct SubscribeArgs {
     /// QoS of the subscriptions
     #[arg(short = 'q', long, default_value = "0", value_parser = parse_qos)]
     qos: QoS,
+    /// Give each filter wildcards: `PREFIX/CLIENT/NUMBER/+/#` in place of `PREFIX/CLIENT/NUMBER`
+    #[arg(long)]
+    wildcards: bool,
     #[command(flatten)]
     pub(super) target: TargetArgs,
 }
@@ -41,6 +44,8 @@ pub(super) struct SubscribeReport {
     subscribed: usize,
     subscribed_per_s: f64,
     servers_cpu_us_per_subscription: Option<f64>,
+    /// The growth of the resident memory from before the first SUBSCRIBE until after the last SUBACK.
+    servers_resident_bytes_per_subscription: Option<f64>,
 }
 
 impl SubscribeArgs {
@@ -70,6 +75,8 @@ impl SubscribeArgs {
         let took = started.elapsed();
         let both = before.zip(usage_of_all(&self.target.pids)?);
         let cpu = both.map(|(before, after)| after.cpu.saturating_sub(before.cpu));
+        let grown =
+            both.map(|(before, after)| after.resident_bytes.saturating_sub(before.resident_bytes));
         let subscribed: usize = counts.iter().sum();
         Ok(SubscribeReport {
             scenario: "subscribe",
@@ -78,6 +85,8 @@ impl SubscribeArgs {
             subscribed_per_s: subscribed as f64 / took.as_secs_f64(),
             servers_cpu_us_per_subscription: cpu
                 .map(|cpu| cpu.as_secs_f64() * 1e6 / subscribed as f64),
+            servers_resident_bytes_per_subscription: grown
+                .map(|bytes| bytes as f64 / subscribed as f64),
         })
     }
 
@@ -89,7 +98,9 @@ impl SubscribeArgs {
         client: &mut Established,
     ) -> anyhow::Result<usize> {
         let mut granted = 0;
-        let mut filters = (0..self.subscriptions).map(|it| target.topic(&format!("{number}/{it}")));
+        let end = if self.wildcards { "/+/#" } else { "" };
+        let mut filters =
+            (0..self.subscriptions).map(|it| target.topic(&format!("{number}/{it}{end}")));
         while let window = Vec::from_iter(filters.by_ref().take(self.window.into()))
             && !window.is_empty()
         {
@@ -107,8 +118,12 @@ impl fmt::Display for SubscribeReport {
             "subscribe: {} subscriptions of {} clients, {:.0} /s",
             self.subscribed, self.clients, self.subscribed_per_s
         )?;
-        match self.servers_cpu_us_per_subscription {
-            Some(cpu_us) => write!(f, "\n  servers    {cpu_us:.1} us CPU per subscription"),
+        let cpu_us = self.servers_cpu_us_per_subscription;
+        match cpu_us.zip(self.servers_resident_bytes_per_subscription) {
+            Some((cpu_us, bytes)) => write!(
+                f,
+                "\n  servers    {cpu_us:.1} us CPU and {bytes:.0} B of memory per subscription"
+            ),
             None => Ok(()),
         }
     }

@@ -25,7 +25,10 @@ fn a_shared_subscription_receives_each_message_once() {
 #[test]
 fn every_subscription_of_a_burst_is_acknowledged() {
     let load = "subscribe -q 1 --clients 3 --subscriptions 50 --window 40";
-    assert_eq!(report(&Node::anonymous(), load)["subscribed"], 150);
+    let node = Node::anonymous();
+    for flags in ["", " --wildcards"] {
+        assert_eq!(report(&node, &format!("{load}{flags}"))["subscribed"], 150);
+    }
 }
 
 #[test]
