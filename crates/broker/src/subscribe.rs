@@ -588,8 +588,7 @@ async fn settle(
     end: Option<ReplayChange>,
 ) -> Settled {
     if !retained.is_empty() {
-        let filters: Vec<_> = retained.filters().cloned().collect();
-        retained.require(&cluster.retained.settle(&filters).await);
+        inbox_reads::begin_retained(&cluster, &mut retained).await;
     }
     // The read precedes the commit, which records whether retained messages are still to be delivered.
     let mut error = inbox_reads::retained(&cluster, &memory, &client, &mut retained)

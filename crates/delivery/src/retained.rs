@@ -16,7 +16,7 @@ use magpie_codec::{TopicFilter, TopicName};
 use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_partitions::query::topic_filters;
 use magpie_partitions::{Error, Partitions, proto};
-use magpie_state::PartitionId;
+use magpie_state::{PartitionId, partitions_of_any};
 use magpie_storage::Log;
 use tokio::time::timeout;
 use tonic::Status;
@@ -100,6 +100,19 @@ impl Retained {
         ))
     }
 
+    /// For each filter, whether it is certain to match no retained message in `partition`, at a log
+    /// index of at least `at_least`. The result is empty if that is unknown. It takes at most one
+    /// query, and spares those filters their [`page`](Self::page).
+    pub fn has_none<'a>(
+        &'a self,
+        partition: PartitionId,
+        filters: &'a [&'a TopicFilter],
+        at_least: u64,
+    ) -> BoxFuture<'a, Vec<bool>> {
+        let context = self.partitions.reading();
+        Box::pin(read::has_none(context, partition, filters, at_least))
+    }
+
     /// Stores retained QoS 0 messages in the background, keeping only the newest of each topic. Any later SUBSCRIBE, on any node, finds
     /// them.
     ///
@@ -175,12 +188,7 @@ impl Retained {
         filters: &'a [TopicFilter],
     ) -> BoxFuture<'a, Vec<(PartitionId, u64)>> {
         Box::pin(async move {
-            let mut partitions: Vec<_> = filters
-                .iter()
-                .flat_map(|filter| self.partitions.of_filter(filter))
-                .collect();
-            partitions.sort_unstable();
-            partitions.dedup();
+            let partitions = partitions_of_any(filters, self.partitions.count());
             let others = self.members.serving_others();
             let here = self.settle_here(&partitions, filters);
             let elsewhere = self.settle_calls.ask(&others, &partitions, filters);

@@ -44,7 +44,7 @@ pub use overlap::{COPIES_MAX, record_identifier};
 pub use queue::{NO_SHARE, Offered, Queue, QueueLock, SHARE_BYTES_MIN};
 pub use replays::{Kept, ReplayPage, ReplayPart, ReplayRead};
 pub use request::{LogRead, Page, ReadRequest, ReadResult, SharedRead};
-pub use retained_read::{PageQuery, RetainedRead};
+pub use retained_read::{PageQuery, PartitionScans, RetainedRead};
 pub use stored::Resends;
 pub use unchecked::Unchecked;
 pub use weight::{Compactor, SLICE_BYTES_MIN, Weight};

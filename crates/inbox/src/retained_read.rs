@@ -1,12 +1,12 @@
 //! One read of retained messages: it chooses the pages to request, and the messages in them that the client receives.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use magpie_codec::{QoS, RetainHandling, TopicFilter, TopicName};
 use magpie_failpoint::Size;
 use magpie_session::{Delivery, SubscriptionState, Token};
-use magpie_state::{ClientId, Cursor, LogMessage, PartitionId, StoredSubscription};
+use magpie_state::{ClientId, Cursor, LogMessage, PartitionId, Position, StoredSubscription};
 
 use crate::grant::{Grant, Now, state_of};
 use crate::origin::{Origin, Positions};
@@ -67,6 +67,15 @@ pub struct PageQuery<'a> {
     pub after: Option<&'a TopicName>,
 }
 
+/// The scans of a [`RetainedRead`] that are left in one partition.
+#[derive(Debug, Default)]
+pub struct PartitionScans<'a> {
+    /// The filter of each.
+    pub filters: Vec<&'a TopicFilter>,
+    /// The replica that tests the filters must have applied this log index.
+    pub at_least: u64,
+}
+
 impl RetainedRead {
     pub(crate) fn of(scans: VecDeque<Scan>) -> Self {
         Self {
@@ -86,12 +95,39 @@ impl RetainedRead {
     }
 
     /// Reads only replicas that have applied these log indexes. A retained message of QoS 0 is stored after its delivery, so it may lie
-    /// after the beginning of a subscription that has to find it.
+    /// after the beginning of a subscription that has to find it. `indexes` must be ordered by partition.
     pub fn require(&mut self, indexes: &[(PartitionId, u64)]) {
         let indexes: Arc<[_]> = indexes.into();
         for scan in &mut self.scans {
             scan.required = Arc::clone(&indexes);
         }
+    }
+
+    /// The scans that are left, so that each partition can test all its filters at once.
+    #[must_use]
+    pub fn by_partition(&self) -> BTreeMap<PartitionId, PartitionScans<'_>> {
+        let mut all = BTreeMap::<_, PartitionScans<'_>>::new();
+        for scan in &self.scans {
+            for (partition, upto) in &scan.upto {
+                let scans = all.entry(*partition).or_default();
+                scans.filters.push(&scan.filter);
+                scans.at_least = scans.at_least.max(scan.at_least(*partition, *upto));
+            }
+        }
+        all
+    }
+
+    /// Skips the pages that would be empty, before the first is read. `has_none` has the results
+    /// for the filters of [`by_partition`](Self::by_partition), as far as they are known.
+    pub fn skip_empty(&mut self, has_none: impl IntoIterator<Item = (PartitionId, Vec<bool>)>) {
+        let results = has_none.into_iter();
+        let mut results: BTreeMap<_, _> = results.map(|(of, it)| (of, it.into_iter())).collect();
+        self.scans.retain_mut(|scan| {
+            scan.upto.retain(|(partition, _)| {
+                results.get_mut(partition).and_then(Iterator::next) != Some(true)
+            });
+            !scan.upto.is_empty()
+        });
     }
 
     /// The next page to read; `None` if this read is full or complete.
@@ -103,11 +139,10 @@ impl RetainedRead {
         }
         let scan = self.scans.front()?;
         let (partition, upto) = *scan.upto.last()?;
-        let required = scan.required.iter().find(|(of, _)| *of == partition);
         Some(PageQuery {
             partition,
             filter: &scan.filter,
-            at_least: required.map_or(0, |(_, index)| *index).max(upto.index()),
+            at_least: scan.at_least(partition, upto),
             after: scan.after.as_ref(),
         })
     }
@@ -245,6 +280,13 @@ impl Scan {
             skips_qos_0: false,
             required: Arc::default(),
         }
+    }
+
+    /// The log index that a replica must have applied to be read.
+    fn at_least(&self, partition: PartitionId, upto: Position) -> u64 {
+        let required = self.required.binary_search_by_key(&partition, |it| it.0);
+        let required = required.map_or(0, |at| self.required[at].1);
+        required.max(upto.index())
     }
 
     /// Restarts the scan of a stored subscription whose retained messages are pending.

@@ -1,5 +1,6 @@
 //! Identifiers of nodes, clients, partitions and log positions, and the mapping of keys to partitions.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use magpie_codec::{Text, TopicFilter};
@@ -233,6 +234,21 @@ pub fn partitions_of(filter: &TopicFilter, partitions: u16) -> impl Iterator<Ite
         0..partitions
     };
     range.map(PartitionId)
+}
+
+/// The partitions that hold topics which one of the filters can match, in order.
+pub fn partitions_of_any<'a>(
+    filters: impl IntoIterator<Item = &'a TopicFilter>,
+    partitions: u16,
+) -> Vec<PartitionId> {
+    let mut found = BTreeSet::new();
+    for filter in filters {
+        if found.len() == usize::from(partitions) {
+            break;
+        }
+        found.extend(partitions_of(filter, partitions));
+    }
+    found.into_iter().collect()
 }
 
 #[cfg(test)]

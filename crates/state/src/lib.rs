@@ -34,7 +34,7 @@ pub use history_rules::{
 };
 pub use ident::{
     ClientId, ClusterId, Epoch, Incarnation, JoinId, NodeId, NodeIncarnation, PARTITIONS_MAX,
-    PartitionId, Position, ShareGroupId, partition_of, partitions_of,
+    PartitionId, Position, ShareGroupId, partition_of, partitions_of, partitions_of_any,
 };
 pub use log_message::LogMessage;
 pub use machine::{LogExcerpt, RecordSummary, RecordTable, Row, RowValue, StateMachine, Tables};

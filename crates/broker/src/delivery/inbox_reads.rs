@@ -6,6 +6,7 @@
 use std::mem;
 use std::sync::Arc;
 
+use futures::future::join_all;
 use magpie_cluster::{Cluster, Error, Fetch, Fetched};
 use magpie_inbox::{LogRead, Origin, Page, ReadRequest, ReadResult, Resends, RetainedRead};
 use magpie_state::ClientId;
@@ -61,6 +62,22 @@ pub(crate) async fn answer(
     };
     // A closed connection loses nothing here: its session only advances by messages that it takes.
     handle.notify(MailboxEvent::Read(Box::new(answer)));
+}
+
+/// Waits until the retained messages of a SUBSCRIBE are stored, and skips the partitions that have
+/// none for a filter. A wildcard filter would otherwise read a page from each in turn.
+pub(crate) async fn begin_retained(cluster: &Cluster, read: &mut RetainedRead) {
+    let filters: Vec<_> = read.filters().cloned().collect();
+    read.require(&cluster.retained.settle(&filters).await);
+    let scans = read.by_partition();
+    let tests = scans.iter().map(|(partition, it)| {
+        cluster
+            .retained
+            .has_none(*partition, &it.filters, it.at_least)
+    });
+    let has_none = join_all(tests).await;
+    let has_none: Vec<_> = scans.into_keys().zip(has_none).collect();
+    read.skip_empty(has_none);
 }
 
 /// Reads the next retained messages. It fails only if the error comes before any message was found.

@@ -3,6 +3,7 @@
 //! For each partition, `passed ≤ begun`. A new subscription starts after `begun`; progress reports rely on `passed`. What clients have acknowledged
 //! is not known here.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use magpie_codec::TopicFilter;
@@ -22,8 +23,9 @@ struct TailProgress {
     passed: AtomicU64,
 }
 
-/// Log indexes of the partitions that a filter can match.
-pub(crate) type Indexes = Vec<(PartitionId, u64)>;
+/// Log indexes of the partitions that a filter can match, in order. The wildcard filters of a
+/// round share them.
+pub(crate) type Indexes = Arc<[(PartitionId, u64)]>;
 
 impl TailPositions {
     pub(crate) fn new(partitions: u16) -> Self {
@@ -62,9 +64,9 @@ impl TailPositions {
     /// For each partition that the filter can match, the last entry whose delivery has begun, but no less than `at_least`.
     pub(crate) fn begun(&self, filter: &TopicFilter, at_least: &[(PartitionId, u64)]) -> Indexes {
         let begun = |partition: PartitionId| {
-            let least = at_least.iter().find(|(of, _)| *of == partition);
+            let least = at_least.binary_search_by_key(&partition, |(of, _)| *of);
             let begun = self.of(partition).begun.load(Ordering::SeqCst);
-            (partition, begun.max(least.map_or(0, |(_, index)| *index)))
+            (partition, begun.max(least.map_or(0, |at| at_least[at].1)))
         };
         partitions_of(filter, self.partitions())
             .map(begun)

@@ -58,11 +58,15 @@ struct Subscription {
 }
 
 /// Log indexes: one for a filter that maps to a single partition, or one for every partition.
+/// Wildcard filters that are inserted together share those.
 #[derive(Debug, Clone)]
 enum After {
     One(u64),
-    All(Box<[u64]>),
+    All(Arc<[u64]>),
 }
+
+/// Where a subscription starts, for the table and for [`Inserted`].
+type Start = (After, Indexes);
 
 /// A subscription of a connection, for the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -156,25 +160,44 @@ impl Subscribers {
         let mut results = Vec::with_capacity(insertions.len());
         for some in insertions.chunks(INSERTS_MAX.get()) {
             let mut table = self.change(some.iter().map(|it| it.filter));
-            results.extend(
-                some.iter()
-                    .map(|it| self.insert_one(&mut table, handle, it)),
-            );
+            let mut wildcard = None;
+            for new in some {
+                let start = self.start_of(new, &mut wildcard);
+                results.push(Self::insert_one(&mut table, handle, new, start));
+            }
         }
         results
     }
 
-    fn insert_one(
+    /// Where a new subscription starts. The table must be locked for its change: a tail that begins
+    /// an entry after this read sees the change, and waits for the lock. So the start of the last
+    /// `wildcard` filter under the same lock serves the next one too.
+    fn start_of<'a>(
         &self,
+        new: &'a Insertion<'_>,
+        wildcard: &mut Option<(&'a Indexes, Start)>,
+    ) -> Start {
+        let read = || {
+            let begun = self.positions.begun(new.filter, &new.at_least);
+            (After::from(&begun[..]), begun)
+        };
+        if new.filter.is_exact() {
+            return read();
+        }
+        wildcard.take_if(|(at_least, _)| **at_least != new.at_least);
+        let (_, start) = wildcard.get_or_insert_with(|| (&new.at_least, read()));
+        start.clone()
+    }
+
+    fn insert_one(
         table: &mut Table,
         handle: &Arc<Handle>,
         new: &Insertion<'_>,
+        (start, after): Start,
     ) -> Result<Inserted, ReasonCode> {
-        // A tail that begins an entry after this read sees the change, and waits for the lock.
-        let after = self.positions.begun(new.filter, &new.at_least);
         let kept = match table.subscription(new.filter, handle.number) {
             Some(previous) => previous.after.clone(),
-            None => After::from(&after[..]),
+            None => start,
         };
         let subscription = Subscription {
             handle: Arc::clone(handle),

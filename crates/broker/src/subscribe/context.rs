@@ -331,7 +331,7 @@ impl SubscribeContext<'_> {
             // The lanes must be open before the tail can offer anything for this subscription.
             let begun = self.subscribers.positions.begun(filter, &passed);
             let mailbox = &self.handle.mailbox;
-            mailbox.with_queue(|queue| queue.open_lanes(&begun, &mut passed));
+            mailbox.with_queue(|queue| queue.open_lanes(&begun, Arc::make_mut(&mut passed)));
         }
         Insertion {
             filter,

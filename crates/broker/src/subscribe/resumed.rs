@@ -54,7 +54,10 @@ pub(crate) fn resume(
             from: None,
         })
         .collect();
-    let inserted = context.insert(&subscriptions, vec![Ok(Vec::new()); subscriptions.len()]);
+    let inserted = context.insert(
+        &subscriptions,
+        vec![Ok(Arc::default()); subscriptions.len()],
+    );
     let mut filters = Vec::with_capacity(subscriptions.len());
     for (subscription, inserted) in subscriptions.into_iter().zip(inserted) {
         let filter = subscription.filter;

@@ -1,6 +1,6 @@
 //! Registers topic filters with the cluster, so that matching messages reach this node, and waits until that has taken effect.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use futures::future;
 use magpie_cluster::{Cluster, Error, Watch};
 use magpie_codec::{ReasonCode, SubscriptionOptions, TopicFilter};
 use magpie_inbox::QueueLock;
-use magpie_state::{PartitionId, Position, Version};
+use magpie_state::{PartitionId, Position, Version, partitions_of, partitions_of_any};
 use tracing::debug;
 
 use crate::delivery::positions::Indexes;
@@ -78,15 +78,16 @@ async fn watch_admitted(
     handle: &Arc<Handle>,
     batch: &WatchBatch,
 ) -> Vec<Watched> {
-    let mut admitted = Vec::with_capacity(batch.filters.len());
-    let mut are_admitted = Vec::with_capacity(batch.filters.len());
-    for wanted @ (filter, _) in &batch.filters {
-        let is_light = batch.subscribed + admitted.len() < LIGHT_FILTERS
-            && filter.as_str().len() <= LIGHT_FILTER_BYTES;
+    let mut subscribed = batch.subscribed;
+    let admit = |(filter, _): &FilterToWatch| {
+        let is_light = subscribed < LIGHT_FILTERS && filter.as_str().len() <= LIGHT_FILTER_BYTES;
         let is_admitted = is_light || !cluster.subscriptions.lacks_memory_for(filter);
-        are_admitted.push(is_admitted);
-        admitted.extend(is_admitted.then(|| wanted.clone()));
-    }
+        subscribed += usize::from(is_admitted);
+        is_admitted
+    };
+    let are_admitted: Vec<_> = batch.filters.iter().map(admit).collect();
+    let all = batch.filters.iter().zip(&are_admitted);
+    let admitted: Vec<_> = all.filter_map(|(it, is)| is.then_some(it)).collect();
     let mut watched = watch_some(cluster, shares, handle, &admitted)
         .await
         .into_iter();
@@ -103,50 +104,72 @@ async fn watch_some(
     cluster: &Cluster,
     shares: &ShareGroups,
     handle: &Arc<Handle>,
-    filters: &[FilterToWatch],
+    wanted: &[&FilterToWatch],
 ) -> Vec<Watched> {
-    let watch = cluster
-        .subscriptions
-        .watch(filters.iter().map(|(filter, _)| filter));
-    let concerned = concerned(cluster, filters.iter().map(|(filter, _)| filter));
+    let filters = || wanted.iter().map(|it| &it.0);
+    let watch = cluster.subscriptions.watch(filters());
+    let concerned = concerned(cluster, filters());
     let (passed, ()) = tokio::join!(
         cluster.subscriptions.passed(&concerned, watch),
         cluster.subscriptions.routed(watch)
     );
     let passed: BTreeMap<_, _> = concerned.into_iter().zip(passed).collect();
+    let indexes_of = |filter: &TopicFilter| -> Option<Indexes> {
+        let partitions = partitions_of(filter, cluster.partitions());
+        let indexes = partitions.map(|it| Some((it, passed.get(&it).copied()??)));
+        indexes.collect()
+    };
+    let wildcard = filters().find(|it| !it.is_exact()).and_then(indexes_of);
     let watched = |filter: &TopicFilter| {
         if cluster.subscriptions.is_refused(filter) {
             return Err(Error::Refused(
                 "the cluster's route table is full".to_owned(),
             ));
         }
-        let partitions = cluster.partitions_of(filter).into_iter();
-        let indexes =
-            partitions.map(|partition| Some((partition, passed.get(&partition).copied()??)));
-        let indexes: Option<Indexes> = indexes.collect();
+        let indexes = if filter.is_exact() {
+            indexes_of(filter)
+        } else {
+            wildcard.clone()
+        };
         indexes.ok_or(Error::NotProposed(
             "a partition has no leader with a quorum, or its log does not reach this node in time",
         ))
     };
-    let mut outcomes = Vec::with_capacity(filters.len());
-    for some in filters.chunks(JOINS_MAX) {
-        let joining = some.iter().map(async |(filter, options)| {
-            let indexes = watched(filter).map_err(|error| refusal(&error))?;
-            if filter.is_shared() {
-                if options.in_order && !cluster.allows(Version::ORDERED_SHARES) {
-                    return Err(ReasonCode::ImplementationSpecificError);
-                }
-                let joined = shares.join(handle, filter, *options).await;
-                joined.map_err(|error| refusal(&error))?;
+    let mut outcomes: Vec<_> = filters()
+        .map(|it| watched(it).map_err(|error| refusal(&error)))
+        .collect();
+    let shared: Vec<_> = (0..wanted.len())
+        .filter(|at| wanted[*at].0.is_shared() && outcomes[*at].is_ok())
+        .collect();
+    for some in shared.chunks(JOINS_MAX) {
+        let joining = some
+            .iter()
+            .map(|at| join(cluster, shares, handle, wanted[*at]));
+        for (at, joined) in some.iter().zip(future::join_all(joining).await) {
+            if let Err(reason) = joined {
+                outcomes[*at] = Err(reason);
             }
-            Ok(indexes)
-        });
-        let joined = future::join_all(joining).await.into_iter();
-        outcomes.extend(joined.zip(some).map(|(outcome, (filter, _))| {
-            outcome.inspect_err(|_| cluster.subscriptions.unwatch(filter))
-        }));
+        }
+    }
+    for (filter, outcome) in filters().zip(&outcomes) {
+        if outcome.is_err() {
+            cluster.subscriptions.unwatch(filter);
+        }
     }
     outcomes
+}
+
+async fn join(
+    cluster: &Cluster,
+    shares: &ShareGroups,
+    handle: &Arc<Handle>,
+    (filter, options): &FilterToWatch,
+) -> Result<(), ReasonCode> {
+    if options.in_order && !cluster.allows(Version::ORDERED_SHARES) {
+        return Err(ReasonCode::ImplementationSpecificError);
+    }
+    let joined = shares.join(handle, filter, *options).await;
+    joined.map_err(|error| refusal(&error))
 }
 
 /// Waits until the messages published before UNSUBSCRIBE `number` have reached the client's mailbox: the tail has offered them, and a session that
@@ -184,14 +207,7 @@ pub(crate) fn concerned<'a>(
     cluster: &Cluster,
     filters: impl IntoIterator<Item = &'a TopicFilter>,
 ) -> Vec<PartitionId> {
-    let mut concerned = BTreeSet::new();
-    for filter in filters {
-        if concerned.len() == usize::from(cluster.partitions()) {
-            break;
-        }
-        concerned.extend(cluster.partitions_of(filter));
-    }
-    concerned.into_iter().collect()
+    partitions_of_any(filters, cluster.partitions())
 }
 
 /// Pairs each partition with the end of the log entry that its tail has passed. Fails if a partition did not respond.

@@ -10,8 +10,9 @@ use magpie_codec::{TopicFilter, TopicName};
 use magpie_failpoint::Size;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::query::{
-    LARGE_BYTES_MIN, LargeReads, ReadContext, here_or_leader, partition_id,
+    LARGE_BYTES_MIN, LargeReads, ReadContext, here_or_leader, partition_id, topic_filters,
 };
+use magpie_partitions::replica_task::Partition;
 use magpie_partitions::{Error, proto};
 use magpie_state::partition::{PartitionState, Retained};
 use magpie_state::{LogMessage, PartitionId, Position, Publish, Reach};
@@ -25,6 +26,10 @@ const PAGE_BYTES: usize = 1 << 20;
 const LOCAL_WITHIN: Duration = Duration::from_millis(200);
 /// How long the leader gets to apply the index and respond.
 const APPLIED_WITHIN: Duration = Duration::from_secs(2);
+/// The filter of a request that only tests others. An older release reads a page for it.
+const PLACEHOLDER: &str = "$none";
+/// Filters of more bytes than this are not sent to the leader to be tested.
+const TESTED_BYTES_MAX: usize = 256 << 10;
 
 /// A retained message.
 pub struct RetainedItem {
@@ -70,6 +75,7 @@ pub(crate) async fn read_page(
             at_least,
             after: after.map(|topic| topic.as_str().to_owned()),
             defers_large,
+            tested: Vec::new(),
         };
         asking.leader(partition, question, APPLIED_WITHIN)
     };
@@ -87,6 +93,41 @@ pub(crate) async fn read_page(
     Ok(page.into_items(partition, asking.groups.clock().earlier_ms()))
 }
 
+/// See [`Retained::has_none`](super::Retained::has_none).
+pub(crate) async fn has_none(
+    context: ReadContext<'_>,
+    partition: PartitionId,
+    filters: &[&TopicFilter],
+    at_least: u64,
+) -> Vec<bool> {
+    let asking = context.asking;
+    let local = asking.groups.partition(partition);
+    if let Some(group) = local.filter(|it| it.applied() >= at_least) {
+        return test(&group, filters.iter().copied());
+    }
+    let texts = || filters.iter().map(|it| it.as_str());
+    // The page of a single filter takes no longer than its test.
+    if filters.len() < 2 || texts().map(str::len).sum::<usize>() > TESTED_BYTES_MAX {
+        return Vec::new();
+    }
+    let request = proto::RetainedRequest {
+        partition: u32::from(partition.0),
+        filter: PLACEHOLDER.to_owned(),
+        at_least,
+        tested: texts().map(str::to_owned).collect(),
+        ..Default::default()
+    };
+    let reply = Box::pin(asking.leader(partition, request, APPLIED_WITHIN)).await;
+    let results = reply.map(|it| it.has_none);
+    results
+        .filter(|it| it.len() == filters.len())
+        .unwrap_or_default()
+}
+
+fn test<'a>(group: &Partition, filters: impl Iterator<Item = &'a TopicFilter>) -> Vec<bool> {
+    group.with_state(|state| filters.map(|it| state.retained().has_none(it)).collect())
+}
+
 magpie_partitions::query!(RetainedRequest -> RetainedReply: retained, serve);
 
 /// Serves another node's request from the local replica.
@@ -95,6 +136,15 @@ async fn serve(
     request: proto::RetainedRequest,
 ) -> Result<proto::RetainedReply, Status> {
     let partition = partition_id(request.partition)?;
+    let lags = || Status::unavailable("the local replica is missing or lags");
+    if !request.tested.is_empty() {
+        let filters = topic_filters(request.tested)?;
+        let group = applied(groups, partition, request.at_least, APPLIED_WITHIN).await;
+        return Ok(proto::RetainedReply {
+            has_none: test(&group.ok_or_else(lags)?, filters.iter()),
+            ..Default::default()
+        });
+    }
     let filter = TopicFilter::try_from(request.filter)
         .map_err(|_| Status::invalid_argument("not a topic filter"))?;
     let after = request.after.map(TopicName::try_from).transpose();
@@ -109,10 +159,23 @@ async fn serve(
     )
     .await
     .map(|page| page.into_reply(request.defers_large))
-    .ok_or_else(|| Status::unavailable("the local replica is missing or lags"))
+    .ok_or_else(lags)
 }
 
-/// Reads from the local replica once it has applied `at_least`. Returns `None` if there is no replica, or it lags.
+/// The local replica, once it has applied `at_least`; `None` if there is none, or it lags.
+async fn applied(
+    groups: &Groups,
+    partition: PartitionId,
+    at_least: u64,
+    within: Duration,
+) -> Option<Partition> {
+    let group = groups.partition(partition)?;
+    let applied = group.wait_applied(at_least);
+    tokio::time::timeout(within, applied).await.ok()?.ok()?;
+    Some(group)
+}
+
+/// Reads from the local replica once it has [`applied`] the index.
 async fn read(
     groups: &Groups,
     partition: PartitionId,
@@ -121,9 +184,7 @@ async fn read(
     after: Option<&TopicName>,
     within: Duration,
 ) -> Option<Page> {
-    let group = groups.partition(partition)?;
-    let applied = group.wait_applied(at_least);
-    tokio::time::timeout(within, applied).await.ok()?.ok()?;
+    let group = applied(groups, partition, at_least, within).await?;
     let found = group.with_state(|state: &PartitionState| {
         state
             .retained()
@@ -196,6 +257,7 @@ impl Page {
             positions: positions.collect(),
             records: records.freeze(),
             large_bytes: 0,
+            has_none: Vec::new(),
             next: self.next.map(|topic| topic.as_str().to_owned()),
         }
     }

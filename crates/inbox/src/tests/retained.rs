@@ -104,3 +104,56 @@ fn a_copy_is_pending_only_for_the_subscription_that_asked_for_it() {
     let stored = both.map(|it| it.options.retain_handling);
     assert_eq!(stored, [RetainHandling::Send, RetainHandling::DoNotSend]);
 }
+
+/// Reads to the end. Returns the numbers of the messages, and the number of pages.
+fn read_all(world: &World, mut read: RetainedRead) -> (Vec<u64>, usize) {
+    let mut pages = 0;
+    while read.poll_page().is_some() {
+        world.fill(&mut read, 1);
+        pages += 1;
+    }
+    (read.deliveries.iter().map(number).collect(), pages)
+}
+
+#[test]
+fn skipping_empty_pages_finds_the_same_messages() {
+    let mut world = retained(&["t/a", elsewhere()], 2);
+    for filter in ["none/+", "t/a", "none", "+/a", "none/#"] {
+        world = world.subscribed(filter);
+    }
+    let start = || {
+        let mut read = RetainedRead::default();
+        world.subscriptions.iter().for_each(|it| read.add(it));
+        read
+    };
+    let (expected, pages) = read_all(&world, start());
+    assert_eq!((expected.len(), pages), (8, 18));
+    // Each bit says whether a partition answers the test.
+    for answering in 0..1 << PARTITIONS {
+        let mut read = start();
+        let test = |(partition, scans): (PartitionId, PartitionScans<'_>)| {
+            let stored = || world.log.iter().filter(|it| home(it) == partition);
+            let has_none =
+                |filter: &&TopicFilter| !stored().any(|it| filter.matches(&it.message.topic));
+            let results = scans.filters.iter().map(has_none);
+            let answers = answering & (1 << partition.0) != 0;
+            (partition, results.filter(|_| answers).collect())
+        };
+        let has_none: Vec<_> = read.by_partition().into_iter().map(test).collect();
+        read.skip_empty(has_none);
+        let (found, pages) = read_all(&world, read);
+        assert_eq!(found, expected);
+        assert_eq!(pages == 4, answering == (1 << PARTITIONS) - 1);
+    }
+}
+
+#[test]
+fn a_partition_is_tested_at_the_highest_index_that_a_scan_needs() {
+    let world = retained(&["t/a"], 2);
+    let mut read = RetainedRead::default();
+    read.add(&world.subscriptions[0]);
+    read.require(&[(PartitionId(0), 0), (PartitionId(2), 99)]);
+    let indexes = Vec::from_iter(read.by_partition().values().map(|it| it.at_least));
+    assert_eq!(indexes, [world.passed, world.passed, 99, world.passed]);
+    assert!(world.passed > 0);
+}

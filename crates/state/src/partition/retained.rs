@@ -17,6 +17,8 @@ use crate::{
 
 /// The most expired messages that one command removes, to keep `apply` short. All replicas must use the same value.
 const EXPIRED_AT_ONCE_MAX: usize = 4096;
+/// The most topics that [`RetainedMessages::has_none`] compares with a filter.
+const TESTED_MAX: usize = 16;
 /// A message also takes its [topic](Entry::topic_bytes). All replicas must use the same value.
 const COST: MessageCost = MessageCost { overhead: 176 };
 
@@ -289,6 +291,31 @@ impl RetainedMessages {
                 .take(limit)
                 .collect();
         }
+        self.candidates(text, after)
+            // [MQTT-4.7.2-1]: `matches` excludes topics that begin with `$` if the filter begins with a wildcard.
+            .filter(|(topic, _)| filter.matches(topic))
+            .filter_map(|(_, entry)| entry.read())
+            .take(limit)
+            .collect()
+    }
+
+    /// Returns true only if `filter` matches no retained message. It gives up after a few topics,
+    /// so that a caller can test many filters under one lock.
+    #[must_use]
+    pub fn has_none(&self, filter: &TopicFilter) -> bool {
+        if filter.is_exact() || self.by_topic.is_empty() {
+            return !self.by_topic.contains_key(filter.filter());
+        }
+        let mut candidates = self.candidates(filter.filter(), None).enumerate();
+        candidates.all(|(at, (topic, _))| at < TESTED_MAX && !filter.matches(topic))
+    }
+
+    /// The messages that have the levels before a filter's first wildcard, ordered by topic.
+    fn candidates<'a>(
+        &'a self,
+        text: &'a str,
+        after: Option<&'a str>,
+    ) -> impl Iterator<Item = (&'a TopicName, &'a Entry)> {
         let wildcard = text.find(['+', '#']).unwrap_or(text.len());
         let prefix = &text[..wildcard];
         // `sport/#` also matches `sport`, which sorts before all topics that begin with `sport/`.
@@ -306,15 +333,8 @@ impl RetainedMessages {
         let below = self
             .by_topic
             .range::<str, _>((from, Bound::Unbounded))
-            .take_while(|(topic, _)| topic.as_str().starts_with(prefix));
-        parent
-            .into_iter()
-            .chain(below)
-            // [MQTT-4.7.2-1]: `matches` excludes topics that begin with `$` if the filter begins with a wildcard.
-            .filter(|(topic, _)| filter.matches(topic))
-            .filter_map(|(_, entry)| entry.read())
-            .take(limit)
-            .collect()
+            .take_while(move |(topic, _)| topic.as_str().starts_with(prefix));
+        parent.into_iter().chain(below)
     }
 
     /// Scans `limit` retained messages after the topic `after`. Returns the topics of those that `owner` published, and where to continue.

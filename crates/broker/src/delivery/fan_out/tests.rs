@@ -55,7 +55,7 @@ impl World {
             filter: &filter,
             options,
             id,
-            at_least: Vec::new(),
+            at_least: Arc::default(),
         };
         self.subscribers
             .insert(handle, &[insertion])
@@ -240,6 +240,31 @@ fn a_crowd_gets_from_the_log_what_came_after_each_subscribed() {
 }
 
 /// Section 4.8.2.
+#[test]
+fn wildcard_filters_of_one_insertion_share_their_start_unless_it_differs() {
+    let mut world = World::new();
+    let handle = world.client("c");
+    world.subscribers.positions.begin(PartitionId(1), 5);
+    let filters = ["a/+", "exact", "b/#", "c/+"].map(TopicFilter::from_static);
+    let insertions = filters
+        .iter()
+        .zip([3, 3, 3, 7])
+        .map(|(filter, index)| Insertion {
+            filter,
+            options: SubscriptionOptions::default(),
+            id: None,
+            at_least: (0..8).map(|it| (PartitionId(it), index)).collect(),
+        });
+    let insertions: Vec<_> = insertions.collect();
+    let inserted = world.subscribers.insert(&handle, &insertions).into_iter();
+    let starts: Vec<_> = inserted.map(|it| it.unwrap().after).collect();
+    for (new, start) in insertions.iter().zip(&starts) {
+        let alone = world.subscribers.positions.begun(new.filter, &new.at_least);
+        assert_eq!(*start, alone);
+    }
+    assert!(Arc::ptr_eq(&starts[0], &starts[2]));
+}
+
 #[test]
 fn one_member_of_a_share_group_gets_each() {
     let mut world = World::new();

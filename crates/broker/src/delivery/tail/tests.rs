@@ -66,7 +66,7 @@ impl World {
             filter: &filter,
             options,
             id: None,
-            at_least: Vec::new(),
+            at_least: Arc::default(),
         };
         self.subscribers
             .insert(&handle, &[insertion])
@@ -190,7 +190,7 @@ fn who_subscribes_after_a_gap_begins_behind_it() {
         .subscribers
         .positions
         .begun(&TopicFilter::from_static(TOPIC), &[]);
-    assert_eq!(begun, [(world.partition, 20)]);
+    assert_eq!(*begun, [(world.partition, 20)]);
     world.deliver(21);
     assert_eq!(world.finish(&handle), 1);
     assert_eq!(world.floor(&handle), Position::end_of(21));

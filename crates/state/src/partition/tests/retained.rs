@@ -92,6 +92,46 @@ fn wildcards_list_the_matching_topics_in_order() {
     assert!(matching(&replica, "c/#").is_empty());
 }
 
+/// All texts of one to three of these levels.
+fn texts(levels: &[&str]) -> Vec<String> {
+    let mut all: Vec<_> = levels.iter().map(ToString::to_string).collect();
+    for parent in 0..levels.len() + levels.len().pow(2) {
+        let parent = all[parent].clone();
+        all.extend(levels.iter().map(|level| format!("{parent}/{level}")));
+    }
+    all
+}
+
+#[test]
+fn a_filter_has_none_only_if_its_page_is_empty() {
+    let filters = texts(&["a", "b", "$c", "", "+", "#"]).into_iter();
+    let filters: Vec<_> = filters.flat_map(TopicFilter::try_from).collect();
+    let topics = texts(&["a", "b", "$c", ""]).into_iter();
+    let topics: Vec<_> = topics
+        .filter(|it| !it.is_empty())
+        .map(String::leak)
+        .map(|it| &*it)
+        .collect();
+    for step in [1, 2, 7, 11, 50] {
+        let mut replica = Replica::configured();
+        for topic in topics.iter().step_by(step) {
+            replica.send(A1, &[Record::Publish(retain(topic, b"x"))]);
+        }
+        let retained = replica.state.retained();
+        for filter in &filters {
+            let is_empty = retained.matching(filter, None, 1).is_empty();
+            let has_none = retained.has_none(filter);
+            // The test gives up only among many topics.
+            let may_give_up = retained.count() > 16 && !filter.is_exact();
+            assert!(
+                has_none == is_empty || (is_empty && may_give_up),
+                "{filter}"
+            );
+        }
+        assert!(retained.has_none(&filter("other/+")));
+    }
+}
+
 #[test]
 fn a_page_continues_after_the_previous_one() {
     let mut replica = Replica::configured();
