@@ -488,6 +488,7 @@ impl Driver {
             let context = self.node.subscribe_context(&self.handle, persistent);
             self.subscribing.begin(context);
         }
+        self.session.shrink_after_subscribes();
         if self.submitting.is_none()
             && let Some(publisher) = &mut self.publisher
             && let Some(submitting) = publisher.end_burst(&self.node.cluster)

@@ -38,6 +38,8 @@ use crate::{Answer, CloseCause, Limits, Output, Session, Ticket, close};
 
 /// An idle connection keeps output capacity for one PINGRESP.
 pub(crate) const OUTPUTS_KEPT: usize = 1;
+/// A busy connection keeps capacity for this many pending SUBSCRIBE packets.
+const SUBSCRIBES_KEPT: usize = 8;
 
 /// The parameters that client and server negotiated in CONNECT and CONNACK.
 #[derive(Debug, Clone, Copy)]
@@ -376,6 +378,17 @@ impl Established {
         // [MQTT-4.8.0-2 v3.1.1]: the connection is closed if the node does not answer.
         let oldest = questions.into_iter().flatten().min()?;
         oldest.checked_add(self.limits.answer_timeout)
+    }
+
+    /// Frees the tables of a burst of SUBSCRIBE packets once all are answered. Returns whether it did.
+    #[inline]
+    pub(crate) fn shrink_subscribes(&mut self) -> bool {
+        let is_spent = self.subscribes.capacity() > SUBSCRIBES_KEPT && self.subscribes.len() == 0;
+        if is_spent {
+            self.subscribes.shrink();
+            self.asked.shrink_to(0);
+        }
+        is_spent
     }
 
     pub(crate) fn shrink(&mut self) {

@@ -71,6 +71,10 @@ impl<Q, A> InOrder<Q, A> {
         self.entries.len()
     }
 
+    pub(crate) fn capacity(&self) -> usize {
+        self.entries.capacity()
+    }
+
     pub(crate) fn shrink(&mut self) {
         self.entries.shrink_to(0);
     }

@@ -12,7 +12,7 @@ mod random;
 mod random_resume;
 mod resume;
 mod stamp;
-mod subscribe;
+pub(crate) mod subscribe;
 mod subscription_change;
 mod timeouts;
 

@@ -289,6 +289,7 @@ impl Routes {
                 }
             }
         }
+        table.lingering.shrink_to(CHANGES_MAX);
         None
     }
 
@@ -390,22 +391,20 @@ impl Table {
     /// Adds a subscriber, and returns the ticket of its route's last change, which may be that of an earlier subscriber.
     fn add(&mut self, filter: &TopicFilter) -> u64 {
         let filter = self.route_of(filter).clone();
-        self.filters.entry(filter.clone()).or_default().subscribers += 1;
-        self.ticket_for(filter)
+        self.change(filter, |route| route.subscribers += 1)
     }
 
     fn keep_in_order(&mut self, filter: &TopicFilter) -> u64 {
-        if let Some(route) = self.filters.get_mut(filter) {
-            route.is_in_order = route.subscribers > 0;
+        if !self.filters.contains_key(filter) {
+            return 0;
         }
-        self.ticket_for(filter.clone())
+        self.change(filter.clone(), |it| it.is_in_order = it.subscribers > 0)
     }
 
-    /// Queues a route if it has changed, and returns the ticket of its last change.
-    fn ticket_for(&mut self, filter: TopicFilter) -> u64 {
-        let Some(route) = self.filters.get_mut(&filter) else {
-            return 0;
-        };
+    /// Changes a route, and queues it if that must be announced. Returns the ticket of its last change.
+    fn change(&mut self, filter: TopicFilter, change: impl FnOnce(&mut Route)) -> u64 {
+        let route = self.filters.entry(filter.clone()).or_default();
+        change(route);
         if route.has_changed(&filter) {
             if route.mark_dirty() {
                 self.dirty.push_back((self.ticket, filter));
@@ -433,6 +432,9 @@ impl Table {
                     filter,
                 });
             }
+        }
+        if self.dirty.is_empty() {
+            self.dirty.shrink_to(CHANGES_MAX);
         }
         let next = self.dirty.front();
         (changes, next.map_or(self.ticket, |(before, _)| *before))

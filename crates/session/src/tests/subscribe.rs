@@ -15,7 +15,7 @@ use crate::{Answer, CloseCause, Eviction, Limits, Note, Outcome, Output};
 
 const QOS2: QoS = QoS::ExactlyOnce;
 
-pub(super) fn subscribe(packet_id: u16, filters: &[(&str, SubscriptionOptions)]) -> Packet {
+pub(crate) fn subscribe(packet_id: u16, filters: &[(&str, SubscriptionOptions)]) -> Packet {
     let filter =
         |(filter, options): &(&str, _)| (TopicFilter::try_from(*filter).unwrap(), *options);
     Packet::Subscribe(Subscribe {

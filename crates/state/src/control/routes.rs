@@ -56,13 +56,18 @@ impl ControlState {
         node: NodeId,
         members: u32,
     ) -> Result<(), magpie_router::Error> {
-        let memory = |routes: &RouteTable<NodeId>| {
-            let is_routed = !routes.members_of(filter).is_empty();
-            u64::from(is_routed) * (ROUTE_BYTES + filter.as_str().len() as u64)
+        // The table's length shows a plain filter's row without a lookup. Groups share such a row.
+        let rows = |routes: &RouteTable<NodeId>| {
+            if filter.is_shared() {
+                u64::from(!routes.members_of(filter).is_empty())
+            } else {
+                routes.len() as u64
+            }
         };
-        let before = memory(&self.routes);
+        let before = rows(&self.routes);
         self.routes.set_members(filter, node, members)?;
-        self.route_bytes = self.route_bytes - before + memory(&self.routes);
+        let bytes = ROUTE_BYTES + filter.as_str().len() as u64;
+        self.route_bytes = self.route_bytes + rows(&self.routes) * bytes - before * bytes;
         Ok(())
     }
 

@@ -786,6 +786,26 @@ fn a_partition_gets_the_smallest_share_until_that_node_is_removed() {
     };
     assert_eq!(apply(&mut state, routes), ControlAnswer::Done);
     assert_eq!(state.memory(), 100_000);
+    // A route counts once, however many nodes have it.
+    for (filter, bytes) in [("a/+", 155), ("$share/g/a/+", 164)] {
+        for (node, members, counts) in [
+            (2, 1, 1),
+            (2, 1, 1),
+            (3, 1, 1),
+            (2, 0, 1),
+            (3, 0, 0),
+            (3, 0, 0),
+        ] {
+            let filter = filter.try_into().unwrap();
+            let routes = ControlCommand::Routes {
+                node: NodeId(node),
+                incarnation: member(node, 1).incarnation,
+                changes: vec![RouteChange { filter, members }],
+            };
+            assert_eq!(apply(&mut state, routes), ControlAnswer::Done);
+            assert_eq!(state.memory(), 100_000 + counts * bytes);
+        }
+    }
     // The routes take what exceeds a sixteenth of the budget, in steps of a sixty-fourth.
     let share = state.divide(600_000, [0; 6].into_iter()).share(0);
     assert_eq!(share.bytes, (600_000 - 6 * 9375) / 6);
