@@ -9,6 +9,7 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import jwt
 
@@ -16,10 +17,12 @@ API = os.environ.get("BROKER_API", "http://127.0.0.1:9883").split(",")
 API_KEY = Path(os.environ.get("API_KEY", "api.key"))
 KEY = Path(os.environ.get("TOKEN_KEY", "token.key")).read_text().strip()
 
+TOKEN_S = 3600
 # Longer than a membership change waits for a failed node.
 RETRY_S = 30
 # The API key must not go to a proxy that the environment names.
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+Json = dict[str, Any]
 
 
 class Refused(Exception):
@@ -30,12 +33,33 @@ class Refused(Exception):
         self.status = status
 
 
-def token(user: str, client: str, valid_s: int) -> str:
-    """The MQTT password of one client. Its permissions come from memberships."""
-    return jwt.encode({"sub": user, "client": client, "aud": "messenger", "exp": int(time.time()) + valid_s}, KEY, "HS256")
+def token(user: str, client: str, issued_s: int) -> str:
+    """The MQTT password of one client. Its permissions come from memberships, and a revocation applies to it by `iat`."""
+    return jwt.encode({"sub": user, "client": client, "aud": "messenger", "iat": issued_s, "exp": issued_s + TOKEN_S}, KEY, "HS256")
 
 
-def call(method: str, path: str, body: dict[str, Any] | None = None) -> Any:
+def chats_of(user: str) -> dict[str, Json]:
+    """The user's memberships by the id of their chat. The broker has the only record of them."""
+    found, after = [], ""
+    while after is not None:
+        page = call("GET", f"/users/{user}/memberships?limit=1000" + (after and f"&after={quote(after, safe='')}"))
+        found += page["memberships"]
+        after = page["next"]
+    return {one["filter"].removeprefix("chat/"): one for one in found if one["filter"].startswith("chat/")}
+
+
+def message(topic: str, message_id: str) -> Json | None:
+    """A message without its edits, or None if the chat has no such message."""
+    try:
+        found: Json = call("GET", f"/messages/{quote(topic, safe='')}/{quote(message_id, safe='')}")
+    except Refused as refusal:
+        if refusal.status in (400, 404):
+            return None
+        raise
+    return found
+
+
+def call(method: str, path: str, body: Json | None = None) -> Any:
     """Sends a request to one node after the other, until one succeeds."""
     until = time.monotonic() + RETRY_S
     headers = {"Content-Type": "application/json", "Authorization": f"Bearer {API_KEY.read_text().strip()}"}

@@ -26,8 +26,6 @@ def check_message() -> dict[str, str]:
     message = request.get_json()
     is_delete = any(name == "magpie-deletes" for name, _ in message["user_properties"])
     is_text = "payload" in message and (0 if is_delete else 1) <= len(message["payload"]) <= TEXT_MAX
-    if message["qos"] == 0 or message["retain"]:
-        return {"result": "deny", "reason": "a message must have QoS 1 or 2, and must not be retained"}
     if not is_text:
         return {"result": "deny", "reason": f"a message is a text of 1 to {TEXT_MAX:,} characters"}
     return {"result": "allow"}

@@ -7,11 +7,40 @@ FILE = os.environ.get("DATABASE", "messenger.db")
 
 TABLES = """
 CREATE TABLE IF NOT EXISTS users (name TEXT PRIMARY KEY, password TEXT NOT NULL);
-CREATE TABLE IF NOT EXISTS phones (address TEXT PRIMARY KEY, user TEXT NOT NULL REFERENCES users); -- Addresses at the push service.
-CREATE INDEX IF NOT EXISTS phones_of_user ON phones (user);
+-- The next owner of a name would inherit its one-to-one chats, so a name is used only once.
+CREATE TABLE IF NOT EXISTS deleted_users (name TEXT PRIMARY KEY);
+CREATE TABLE IF NOT EXISTS logins (id TEXT PRIMARY KEY, user TEXT NOT NULL REFERENCES users ON DELETE CASCADE);
+CREATE INDEX IF NOT EXISTS logins_of_user ON logins (user);
 CREATE TABLE IF NOT EXISTS groups (id INTEGER PRIMARY KEY, name TEXT NOT NULL);
-CREATE TABLE IF NOT EXISTS invitations (user TEXT, chat TEXT, inviter TEXT NOT NULL, PRIMARY KEY (user, chat)); -- Only for limits.
-CREATE INDEX IF NOT EXISTS invitations_of_inviter ON invitations (inviter, user);
+
+CREATE TABLE IF NOT EXISTS blocks (user TEXT REFERENCES users ON DELETE CASCADE, blocked TEXT, PRIMARY KEY (user, blocked));
+CREATE TABLE IF NOT EXISTS silences (user TEXT REFERENCES users ON DELETE CASCADE, chat TEXT, PRIMARY KEY (user, chat));
+CREATE TABLE IF NOT EXISTS reports (
+    number INTEGER PRIMARY KEY AUTOINCREMENT, reporter TEXT NOT NULL, reason TEXT NOT NULL,
+    chat TEXT NOT NULL, message TEXT NOT NULL, sender TEXT, texts TEXT NOT NULL,
+    UNIQUE (reporter, message)
+);
+CREATE TABLE IF NOT EXISTS jobs (
+    number INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT NOT NULL, arguments TEXT NOT NULL, due REAL NOT NULL DEFAULT 0,
+    UNIQUE (name, arguments)
+);
+
+CREATE TABLE IF NOT EXISTS push_addresses (
+    address TEXT PRIMARY KEY, user TEXT NOT NULL, login TEXT NOT NULL REFERENCES logins ON DELETE CASCADE,
+    badge INTEGER, failures INTEGER NOT NULL DEFAULT 0, retry_at REAL NOT NULL DEFAULT 0
+);
+CREATE INDEX IF NOT EXISTS push_addresses_of_user ON push_addresses (user);
+CREATE INDEX IF NOT EXISTS push_addresses_of_login ON push_addresses (login);
+CREATE TABLE IF NOT EXISTS notifications (
+    number INTEGER PRIMARY KEY AUTOINCREMENT, address TEXT NOT NULL REFERENCES push_addresses ON DELETE CASCADE,
+    subject TEXT NOT NULL, message TEXT, sender TEXT, content TEXT NOT NULL, due REAL NOT NULL,
+    UNIQUE (address, subject)
+);
+CREATE TABLE IF NOT EXISTS withdrawn (message TEXT PRIMARY KEY, time REAL NOT NULL);
+
+-- The example of release 0.6.0 had these tables.
+DROP TABLE IF EXISTS phones;
+DROP TABLE IF EXISTS invitations;
 """
 
 

@@ -9,9 +9,10 @@ from collections import Counter
 from flask import abort, request
 
 PHONES_MAX = 10
-# Memberships count against the user who added them. Otherwise a stranger could fill the chat list
-# of another user, or the memberships of the cluster.
-INVITATIONS_MAX = 10_000
+LOGINS_MAX = 20
+BLOCKS_MAX = 1000
+# The chats of a user to which one other user has added them. Without this limit, a stranger could
+# fill that user's chat list.
 INVITATIONS_OF_ONE_USER_MAX = 100
 
 
@@ -26,23 +27,26 @@ class Rate:
         self.used: Counter[str] = Counter()
         self.lock = threading.Lock()
 
-    def take(self, caller: str) -> None:
-        """Counts an action, or ends the request with 429."""
+    def take(self, caller: str, actions: int = 1) -> None:
+        """Counts actions, or ends the request with 429."""
         with self.lock:
             now = time.monotonic()
             if now >= self.ends:
                 self.ends = now + self.period_s
                 self.used.clear()
-            if self.used[caller] >= self.count:
+            if self.used[caller] + actions > self.count:
                 wait_s = math.ceil(self.ends - now)
                 abort(429, f"too many {self.what}: try again in {wait_s:,} s")
-            self.used[caller] += 1
+            self.used[caller] += actions
 
 
 SIGN_UPS = Rate("sign-ups from this address", 20, 86_400)
 # Counted by address, because a limit for each name would let strangers lock a user out.
 PASSWORDS = Rate("passwords from this address", 20, 60)
 GROUPS = Rate("new groups", 100, 86_400)
+INVITATIONS = Rate("new members", 2000, 86_400)
+REPORTS = Rate("reports", 50, 86_400)
+BLOCKS = Rate("changes of blocks", 100, 3600)
 REQUESTS = Rate("requests", 100, 10)
 
 

@@ -1,55 +1,31 @@
-"""Notifies phones of messages that their users have not read. A sink of the broker posts the push events here, and repeats a request that fails.
+"""Turns the broker's push events into notifications. A sink of the broker posts the events here, and repeats a request that fails.
+
+This program answers as soon as the notifications are queued, so the push service cannot hold up the sink.
 
 python push.py
 """
 
 import contextlib
-import json
 import os
-import sqlite3
-import urllib.error
-import urllib.request
-from concurrent.futures import ThreadPoolExecutor
+import threading
+import time
 from pathlib import Path
-from typing import Any
+from sqlite3 import Connection
 
+import broker
 import database
+import notifications
 import waitress
+from broker import Json
 from flask import Flask, abort, request
+from permissions import has_blocked
 from standardwebhooks import Webhook, WebhookVerificationError
 
-# Your push service, such as FCM or APNs. Without it, notifications are printed.
-PUSH_URL = os.environ.get("PUSH_URL")
 WEBHOOK = Webhook(Path(os.environ.get("WEBHOOK_KEY", "webhook.key")).read_text().strip())
-# An event may name a thousand phones.
-POOL = ThreadPoolExecutor(50)
+NO_PREVIEW = "New message"
 
 app = Flask(__name__, static_folder=None)
 app.config["MAX_CONTENT_LENGTH"] = 4 << 20
-
-
-def notify(notification: dict[str, str]) -> bool:
-    """Returns False if the push service no longer knows the phone. Raises if a retry may help."""
-    if not PUSH_URL:
-        print(f"would send {notification}", flush=True)
-        return True
-    try:
-        urllib.request.urlopen(urllib.request.Request(PUSH_URL, json.dumps(notification).encode(), {"Content-Type": "application/json"}), timeout=10).close()
-    except urllib.error.HTTPError as error:
-        if error.code == 429 or error.code >= 500:
-            raise
-        app.logger.warning("cannot notify %s: %s", notification["to"], error)
-        return error.code not in (404, 410)
-    return True
-
-
-def notifications_for(event: dict[str, Any], db: sqlite3.Connection) -> list[dict[str, str]]:
-    phones = db.execute("SELECT address FROM phones WHERE user IN (SELECT value FROM json_each(?))", [json.dumps(event["users"])])
-    group = db.execute("SELECT name FROM groups WHERE id = ?", [event["topic"].removeprefix("chat/")]).fetchone()
-    preview = event.get("payload", "") + ("…" if event.get("truncated") else "")
-    # A phone shows only the newest notification of each collapse id, so a repeated one does no harm.
-    content = {"collapse_id": event["topic"], "id": event["id"], "body": f"{event['sender']}: {preview}"}
-    return [{"to": phone["address"], "title": group["name"] if group else event["sender"], **content} for phone in phones]
 
 
 @app.post("/")
@@ -58,12 +34,63 @@ def receive() -> tuple[str, int]:
         batch = WEBHOOK.verify(request.get_data(), dict(request.headers))
     except (WebhookVerificationError, ValueError):
         abort(401)
-    with contextlib.closing(database.connect()) as db, db:
-        notifications = [one for event in batch for one in notifications_for(event["data"], db)]
-        gone = [[one["to"]] for one, is_known in zip(notifications, POOL.map(notify, notifications), strict=True) if not is_known]
-        db.executemany("DELETE FROM phones WHERE address = ?", gone)
+    with contextlib.closing(database.connect()) as db:
+        for event in batch:
+            if event["subject"].startswith("$events/withdrawn/"):
+                withdraw(db, event["data"])
+            else:
+                announce(db, event["data"])
     return "", 204
 
 
+def announce(db: Connection, event: Json) -> None:
+    topic = event["topic"]
+    group = db.execute("SELECT name FROM groups WHERE id = ?", [topic.removeprefix("chat/")]).fetchone()
+    chosen = {user: message for user in event["users"] if (message := choose(db, event, user))}
+    with db:
+        for user, (message_id, sender, text) in chosen.items():
+            name = sender or "Messenger"
+            # A phone shows only the newest notification of each collapse id, so a repeated one does no harm.
+            content = {"collapse_id": topic, "id": message_id, "title": group["name"] if group else name, "body": f"{name}: {text}"}
+            notifications.add(db, user, topic, content, sender)
+        # The two kinds of events have different topics, so a withdrawal can overtake its push event.
+        db.execute("DELETE FROM notifications WHERE message IN (SELECT message FROM withdrawn)")
+
+
+def choose(db: Connection, event: Json, user: str) -> tuple[str, str | None, str] | None:
+    """Returns the id, the sender and the preview of the event's newest message that the user wants to hear of."""
+    if not has_blocked(db, user, event["sender"]):
+        return event["id"], event["sender"], event.get("payload", NO_PREVIEW) + ("…" if event.get("truncated") else "")
+    friends = [(message_id, sender) for sender, message_id in event.get("senders", {}).items() if sender != user and not has_blocked(db, user, sender)]
+    # The event does not name every sender, so a friend may be among the others.
+    if not friends and event.get("more_senders"):
+        friends = [(event["id"], None)]
+    # The mention of a blocked user must not break through a mute.
+    if friends and user in event.get("mentions", {}) and has_muted(user, event["topic"]):
+        friends = [(message_id, sender) for message_id, sender in friends if sender and mentions(event["topic"], message_id, user)]
+    # The event has only the text of its newest message.
+    return (*max(friends), NO_PREVIEW) if friends else None
+
+
+def has_muted(user: str, topic: str) -> bool:
+    """The chat has just had a message, so it is near the top of the list."""
+    rows = broker.call("GET", f"/users/{user}/chats?limit=20&count_max=1")["chats"]
+    return any(row["topic"] == topic and (row["muted_until_ms"] or 0) > time.time() * 1000 for row in rows)
+
+
+def mentions(topic: str, message_id: str, user: str) -> bool:
+    return ["magpie-mention", user] in (broker.message(topic, message_id) or {}).get("user_properties", [])
+
+
+def withdraw(db: Connection, event: Json) -> None:
+    """A message was deleted after its push event. The app removes the notification if it still shows that message."""
+    with db:
+        db.execute("INSERT OR IGNORE INTO withdrawn VALUES (?, ?)", [event["id"], time.time()])
+        db.execute("DELETE FROM notifications WHERE message = ?", [event["id"]])
+        for user in event["users"]:
+            notifications.add(db, user, event["id"], {"collapse_id": event["topic"], "withdraws": event["id"]})
+
+
 if __name__ == "__main__":
+    threading.Thread(target=notifications.run, daemon=True).start()
     waitress.serve(app, listen=os.environ.get("PUSH_LISTEN", "127.0.0.1:8001"), threads=16)

@@ -66,6 +66,10 @@ class Device(Page):
     def has_row(self, name, preview, unread=None):
         becomes(f"the row of {name}", lambda: [row for row in self.evaluate(ROWS) if row[0] == name], [[name, preview, unread]])
 
+    def faults(self):
+        """Chromium also logs errors for the connections that a suite breaks. MQTT.js writes to a socket until its `close` event."""
+        return [error for error in self.errors() if not error.startswith(("WebSocket connection to", "WebSocket is already in CLOSING or CLOSED state."))]
+
     def wait_until_quiet(self):
         """Forgets the traffic so far."""
         wait_until("the page has no traffic", 120, lambda: not self.traffic(), every=3)

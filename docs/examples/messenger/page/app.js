@@ -1,14 +1,17 @@
-// Logs the user in, connects the library, and shows the chat list. The address names the open chat: #chat/42.
+// Logs the user in, connects the library, and opens the chat that the address names: #chat/42.
 
-import { connect, indexedDbStore, memoryStore } from '@magpiemq/chat';
+import { connect } from '@magpiemq/chat';
+import { openAccount } from './account.js';
+import { reportReading } from './badge.js';
+import { followBlocks } from './blocks.js';
 import { openComposer } from './composer.js';
 import { openConversation } from './conversation.js';
 import { openDetails } from './details.js';
-import { $, avatar, complain, isToday, make, on, shortDayOf, showList, timeOf } from './dom.js';
-import { ask, isGroup, learnNames, me, nameOf, recall, switchUser } from './service.js';
+import { $, complain, on } from './dom.js';
+import { mayWrite, openList } from './list.js';
+import { ask, me, store, switchUser } from './service.js';
 
-// Without HTTPS, browsers have no Web Locks and no service workers.
-const store = navigator.locks ? indexedDbStore() : memoryStore();
+// Without HTTPS, browsers have no service workers.
 navigator.serviceWorker?.register('/offline.js');
 
 function showLogin() {
@@ -34,81 +37,44 @@ function showStatus({ state, error }) {
   $('#status').textContent = state === 'offline' ? `You are offline. What you write is sent later.${isBroken ? ` (${error.message})` : ''}` : (error?.message ?? '');
 }
 
-function showChats(client) {
-  const [chats, outbox] = [client.chats.get(), client.outbox.get()];
-  // A chat that the user has left stays while it has an unsent text.
-  const left = [...new Set(outbox.map((item) => item.topic))].filter((topic) => !chats.some((chat) => chat.topic === topic));
-  const rows = [...left.map((topic) => ({ topic })), ...chats].map(({ topic, newest, unread, mentions, more, mutedUntil }) => {
-    const isOpen = location.hash === `#${topic}`;
-    const hasFailed = outbox.some((item) => item.topic === topic && item.error);
-    const draft = !isOpen && recall(`draft/${topic}`)?.text;
-    const author = newest?.sender === me ? 'You: ' : newest?.sender && isGroup(topic) ? `${newest.sender}: ` : '';
-    const preview = hasFailed ? 'A message is not sent' : draft ? `Draft: ${draft}` : newest ? author + (newest.text ?? '…') : '';
-    const time = newest && (isToday(newest.time) ? timeOf(newest.time) : shortDayOf(newest.time));
-    const count = unread > 0 && `${unread}${more ? '+' : ''}`;
-    return { key: topic, name: nameOf(topic), preview: preview.slice(0, 200), time, count, mentions, isOpen, hasFailed, isMuted: mutedUntil > Date.now() };
-  });
-  showList($('#chats'), rows, drawRow);
-  const unread = rows.filter((row) => row.mentions || (row.count && !row.isMuted)).length;
-  document.title = unread ? `(${unread}) Messenger` : 'Messenger';
-}
-
-function drawRow({ key, name, preview, time, count, mentions, isOpen, hasFailed, isMuted }) {
-  const link = make('a', { href: `#${key}`, className: isMuted ? 'muted' : '', ariaLabel: name, ariaCurrent: isOpen ? 'page' : null });
-  link.ariaDescription = [count && `${count} unread`, mentions && 'mentions you', isMuted && 'muted', preview].filter(Boolean).join(', ');
-  link.append(avatar(name), make('b', {}, name), make('time', {}, isMuted && '🔕 ', time), make('small', { className: hasFailed ? 'problem' : '' }, preview));
-  if (count) link.append(make('span', { className: mentions ? 'unread mention' : 'unread' }, mentions && '@ ', count));
-  return make('li', {}, link);
-}
-
 async function start() {
   $('#me').textContent = me;
   $('#app').hidden = false;
   const client = await connect({ urls: $('meta[name=brokers]').content.split(','), user: me, getToken, store });
   /** Aborted when another chat is opened, which ends all subscriptions and handlers of the previous one. */
   let visit = new AbortController();
+  const openTopic = () => /^#(chat\/[\w:-]+)$/.exec(location.hash)?.[1];
+  let couldWrite;
 
   function showOpenChat() {
     visit.abort();
     visit = new AbortController();
-    const topic = /^#(chat\/[\w:-]+)$/.exec(location.hash)?.[1];
+    const topic = openTopic();
+    couldWrite = mayWrite(client, topic);
     $('#app').classList.toggle('open', Boolean(topic));
-    showChats(client);
+    $('#write').hidden = !couldWrite;
+    $('#read-only').hidden = couldWrite;
     if (!topic) return;
     const chat = client.chat(topic);
     openDetails(client, chat, visit.signal);
     openConversation(client, chat, openComposer(client, chat, visit.signal), visit.signal);
   }
 
-  async function showChatsWithNames() {
-    showChats(client);
-    if (await learnNames(client.chats.get().map((chat) => chat.topic))) dispatchEvent(new Event('names'));
-  }
-
-  async function logOut() {
-    await ask('POST', '/api/logout', {});
-    visit.abort();
-    await store.clear();
-    localStorage.clear();
-    history.replaceState(null, '', '/');
-    switchUser(undefined);
-  }
-
-  client.status.subscribe(showStatus);
-  for (const state of [client.chats, client.outbox, client.status]) state.subscribe(showChatsWithNames);
-  addEventListener('names', () => showChats(client));
-  addEventListener('hashchange', showOpenChat);
-  document.addEventListener('visibilitychange', () => document.hidden || client.reconnect());
   showOpenChat();
+  addEventListener('hashchange', showOpenChat);
+  addEventListener('logout', () => visit.abort());
+  // A block also ends the watch of the members, so the whole chat opens again.
+  client.chats.subscribe(() => mayWrite(client, openTopic()) !== couldWrite && showOpenChat());
+  client.status.subscribe(showStatus);
+  document.addEventListener('visibilitychange', () => document.hidden || client.reconnect());
+  openList(client);
+  openAccount(client);
+  followBlocks(client);
+  reportReading(client);
 
   on('#begin', 'submit', 'The chat is not created', async ({ target }) => {
     location.hash = `chat/${(await ask('POST', '/api/chats', { name: target.elements.name.value })).id}`;
     target.reset();
-  });
-  on('#logout', 'click', 'You are still logged in', async () => ((await client.countUnsent()) > 0 ? $('#unsent').showModal() : logOut()));
-  on('#logout-anyway', 'click', 'You are still logged in', () => {
-    $('#unsent').close();
-    return logOut();
   });
 }
 

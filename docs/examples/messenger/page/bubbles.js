@@ -1,5 +1,7 @@
 // Turns the library's snapshots into the lines of a conversation.
 
+import { unreadBy } from '@magpiemq/chat';
+import { isHidden } from './blocks.js';
 import { dayOf, isToday, make, timeOf, tinted } from './dom.js';
 import { isGroup, me } from './service.js';
 
@@ -10,10 +12,12 @@ const FAILED = { message: 'Not sent', edit: 'Not edited', delete: 'Not deleted',
 /** `items` are messages and outbox entries, `byId` has the quoted messages, and `firstUnread` is the id that gets the divider. */
 export function linesOf(chat, items, byId, firstUnread) {
   const others = chat.members.get().filter((member) => member.user !== me);
+  const textOf = (message) => (isHidden(chat.topic, message.sender) ? 'Blocked message' : message.text);
   const lines = [];
   let previous;
   for (const item of items) {
-    const { id, time, text, edited, reactions, kind, error } = item;
+    const { id, time, edited, kind, error } = item;
+    const isBlocked = isHidden(chat.topic, item.sender);
     const sender = id ? (item.sender ?? 'System') : me;
     const before = lines.length;
     if (!previous || (dayOf(time) !== dayOf(previous.time) && time > previous.time)) lines.push({ key: `day-${time}`, divider: isToday(time) ? 'Today' : dayOf(time) });
@@ -28,14 +32,17 @@ export function linesOf(chat, items, byId, firstUnread) {
       isFirst,
       isMine,
       sender: isFirst && !isMine && isGroup(chat.topic) && sender,
-      quote: target && (original ? `${original.sender}: ${original.text?.slice(0, 200)}` : original === null ? 'The message is not available' : 'An earlier message'),
+      quote: target && (original ? `${original.sender}: ${textOf(original)?.slice(0, 200)}` : original === null ? 'The message is not available' : 'An earlier message'),
       quoted: original?.id,
-      mentionsMe: item.mentions?.includes(me),
-      text,
+      mentionsMe: !isBlocked && item.mentions?.includes(me),
+      isBlocked,
+      text: textOf(item),
       time,
       edited,
-      reactions,
+      reactions: reactionsOf(chat.topic, item),
       readers: id && isMine && others.filter((member) => member.read >= id).map((member) => member.user),
+      // A member who joined after the message does not count.
+      waiting: id && isMine && isGroup(chat.topic) && unreadBy(others, item).length,
       problem: error && `${FAILED[kind]}: ${error.message}`,
       isText: kind === 'message' || kind === 'edit',
     });
@@ -44,23 +51,30 @@ export function linesOf(chat, items, byId, firstUnread) {
   return lines;
 }
 
-export function drawLine({ key, divider, id, isFirst, isMine, sender, quote, quoted, mentionsMe, text, time, edited, reactions, readers, problem, isText }) {
+/** A reaction may be any text, so those of blocked users are left out too. */
+function reactionsOf(topic, { reactions = [], moreReactions }) {
+  const shown = reactions.map(({ emoji, users }) => ({ emoji, users: users.filter((user) => !isHidden(topic, user)), more: moreReactions }));
+  return shown.filter(({ users }) => users.length > 0);
+}
+
+export function drawLine({ key, divider, id, isFirst, isMine, isBlocked, sender, quote, quoted, mentionsMe, text, time, edited, reactions, readers, waiting, problem, isText }) {
   if (divider) return make('li', { className: 'divider', id: key === 'new' ? key : '' }, divider);
   const button = (name, label, properties) => make('button', { name, ...properties }, label);
-  const reaction = ({ emoji, users }) =>
-    button('react', `${emoji.slice(0, 16)} ${users.length}`, { value: emoji, title: users.join(', '), ariaPressed: users.includes(me), tabIndex: -1 });
+  const reaction = ({ emoji, users, more }) =>
+    button('react', `${emoji.slice(0, 16)} ${users.length}${more ? '+' : ''}`, { value: emoji, title: users.join(', '), ariaPressed: users.includes(me), tabIndex: -1 });
+  const unreadCount = waiting > 0 && make('span', { className: 'waiting' }, `${waiting} unread`);
   const bubble = make(
     'div',
     { className: 'bubble' },
     sender && tinted(make('span', { className: 'sender' }, sender), sender),
     quote && make('blockquote', {}, quote),
     make('span', { className: 'text' }, ...withLinks(text ?? '(This message cannot be shown.)')),
-    !problem && make('span', { className: 'about' }, edited && 'edited ', id ? timeOf(time) : 'sending…', readers && ' ', readers && receipt(readers)),
-    reactions?.length > 0 && make('div', { className: 'reactions' }, ...reactions.map(reaction)),
+    !problem && make('span', { className: 'about' }, edited && 'edited ', id ? timeOf(time) : 'sending…', readers && ' ', readers && receipt(readers), unreadCount),
+    reactions.length > 0 && make('div', { className: 'reactions' }, ...reactions.map(reaction)),
     problem && make('p', { className: 'problem' }, problem),
     problem && make('div', { className: 'choices' }, button('retry', 'Retry'), isText && button('revise', 'Change'), button('discard', 'Discard')),
   );
-  const className = ['message', isFirst && 'first', isMine && 'mine', mentionsMe && 'mentions-me', problem && 'failed'].filter(Boolean).join(' ');
+  const className = ['message', isFirst && 'first', isMine && 'mine', isBlocked && 'blocked', mentionsMe && 'mentions-me', problem && 'failed'].filter(Boolean).join(' ');
   const line = make('li', { className }, bubble, id && button('more', '⋯', { className: 'more', ariaLabel: 'Actions', tabIndex: -1 }));
   if (id) line.dataset.id = id;
   if (quoted) line.querySelector('blockquote').dataset.quoted = quoted;

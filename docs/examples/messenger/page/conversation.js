@@ -1,9 +1,12 @@
 // The messages of the open chat: it keeps the reader's place, loads more at both ends, and marks as read what has been on the screen.
 
+import { isBlocked, setBlocked } from './blocks.js';
 import { drawLine, linesOf } from './bubbles.js';
 import { $, complain, follow, showList } from './dom.js';
 import { openHistory } from './history.js';
-import { me } from './service.js';
+import { mayWrite } from './list.js';
+import { openReport } from './report.js';
+import { isGroup, me } from './service.js';
 
 /** The distances from the edges of the conversation, in pixels, at which it follows new messages, and loads more. */
 const NEAR_END = 40;
@@ -68,7 +71,9 @@ export function openConversation(client, chat, composer, signal) {
     const firstUnread = hasOlder && messages[0]?.id > marker ? undefined : messages.find(({ id, sender }) => id > marker && sender !== me);
     showList(list, linesOf(chat, [...messages, ...unsent], history.withQuotes(messages, unsent), firstUnread?.id), drawLine);
     const edge = isLoading ? 'Loading…' : hasOlder && !isOnline() ? 'Earlier messages need a connection.' : !hasOlder && !messages.length ? 'No messages yet.' : '';
-    $('#edge').textContent = isMember ? (error?.message ?? edge) : isOnline() ? 'You are not in this chat.' : '';
+    // After a block, the broker refuses the watch of a one-to-one chat.
+    const isExpected = error?.code === 'not_authorized' && !isGroup(chat.topic) && !mayWrite(client, chat.topic);
+    $('#edge').textContent = isMember ? (error && !isExpected ? error.message : edge) : isOnline() ? 'You are not in this chat.' : '';
   }
 
   function seek() {
@@ -118,21 +123,34 @@ export function openConversation(client, chat, composer, signal) {
     if (!message || !action) return;
     if (action === 'jump') return jump(message.replyTo);
     if (action === 'reply' || action === 'edit') return composer[action](message);
+    if (action === 'report') return openReport(chat.topic, id);
+    if (action === 'block') return setBlocked(message.sender, true).catch((error) => complain(`Not blocked: ${error.message}`));
     const hasReacted = message.reactions.some((one) => one.emoji === emoji && one.users.includes(me));
     await (action === 'delete' ? chat.delete(id) : chat.react(id, emoji, !hasReacted)).catch((error) => complain(`Not sent: ${error.message}`));
   }
 
   function takeClick({ target }) {
     const { key, id } = target.closest('li')?.dataset ?? {};
-    if (target.name === 'react') act('react', id, target.value);
+    if (target.name === 'react' && mayWrite(client, chat.topic)) act('react', id, target.value);
     if (target.dataset.quoted) jump(target.dataset.quoted);
     if (target.name === 'retry') client.retry(key);
     if (target.name === 'discard') client.discard(key);
     if (target.name === 'revise') composer.revise(chat.outbox.get().find((item) => item.key === key));
-    if (target.name !== 'more') return;
+    if (target.name === 'more') openMenu(target.closest('li'), id);
+  }
+
+  /** A member who may not write can still delete their own messages, and report or block others. */
+  function openMenu(line, id) {
     const menu = $('#actions');
-    for (const button of menu.querySelectorAll('[data-own]')) button.hidden = !target.closest('.mine');
-    $('#actions [value=jump]').hidden = !target.closest('li').querySelector('[data-quoted]');
+    const sender = view.messages.get().find((one) => one.id === id)?.sender;
+    const facts = {
+      own: sender === me,
+      foreign: sender !== me,
+      blockable: sender && sender !== me && !isBlocked(sender),
+      quote: line.querySelector('[data-quoted]'),
+      writing: mayWrite(client, chat.topic),
+    };
+    for (const item of menu.querySelectorAll('[data-needs]')) item.hidden = !item.dataset.needs.split(' ').every((name) => facts[name]);
     menu.returnValue = '';
     menu.addEventListener('close', () => act(menu.returnValue, id), { once: true, signal });
     menu.showModal();
@@ -163,5 +181,6 @@ export function openConversation(client, chat, composer, signal) {
   log.addEventListener('keydown', takeKey, { signal });
   document.addEventListener('visibilitychange', look, { signal });
   $('#to-end').addEventListener('click', () => goTo('end'), { signal });
+  addEventListener('blocks', showSoon, { signal });
   addEventListener('sent', () => goTo('end'), { signal });
 }

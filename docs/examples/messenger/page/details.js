@@ -1,20 +1,22 @@
-// The header of the open chat, and its dialog: members, presence, typing, mute, clear and leave.
+// The header of the open chat, and its dialog: members, presence, typing, pin, archive, mute, block, clear and leave.
 
-import { $, avatar, follow, make, on, showList } from './dom.js';
-import { ask, isGroup, me, nameOf } from './service.js';
+import { isBlocked, setBlocked } from './blocks.js';
+import { $, avatar, follow, make, on, openDialog, showList } from './dom.js';
+import { fieldsOf, rowOf, toggle } from './list.js';
+import { ask, isGroup, me, nameOf, pathOf } from './service.js';
 
 const DAY_MS = 24 * 3600_000;
 
 export function openDetails(client, chat, signal) {
   const { topic } = chat;
-  const members = `/api/chats/${topic.slice('chat/'.length)}/members`;
-  const isMuted = () => client.chats.get().find((row) => row.topic === topic)?.mutedUntil > Date.now();
+  const members = `${pathOf(topic)}/members`;
+  const isMuted = () => rowOf(client, topic)?.mutedUntil > Date.now();
 
   function show() {
     const { isMember, hasMoreMembers } = chat.status.get();
     const all = chat.members.get();
     const others = all.filter((member) => member.user !== me);
-    const typing = others.filter((member) => member.typing).map((member) => member.user);
+    const typing = others.filter((member) => member.typing && !isBlocked(member.user)).map((member) => member.user);
     const online = others.filter((member) => member.online).length;
     const count = all.length > 1 ? `${all.length}${hasMoreMembers ? '+' : ''} members` : all.length ? 'only you' : '';
     const about = isGroup(topic) ? count + (online ? `, ${online} online` : '') : online ? 'online' : others[0]?.online === false ? 'offline' : '';
@@ -24,9 +26,26 @@ export function openDetails(client, chat, signal) {
     $('#subtitle').textContent = typing.length ? activity : about;
     $('#subtitle').classList.toggle('active', typing.length > 0 || about === 'online');
     $('#show-details').hidden = !isMember;
+    showDialog(all);
+  }
+
+  function showDialog(watched) {
+    const row = rowOf(client, topic);
+    const { pinned, archived } = fieldsOf(row?.private);
+    const inviter = fieldsOf(row?.data).added_by;
+    $('#pin').textContent = pinned ? 'Unpin' : 'Pin';
+    $('#put-away').textContent = archived ? 'Unarchive' : 'Archive';
     $('#mute').textContent = isMuted() ? 'Unmute' : 'Mute for a day';
-    const rows = all.map(({ user, online }) => ({ key: user, online }));
-    showList($('#members'), rows, ({ key, online }) => make('li', {}, avatar(key), key, online && make('small', {}, 'online')));
+    $('#inviter').textContent = isGroup(topic) && inviter && inviter !== me ? `${inviter} has added you.` : '';
+    // The watch lacks the other user of a one-to-one chat after a block, or if that user has left.
+    const isMissing = !isGroup(topic) && !watched.some(({ user }) => user === nameOf(topic));
+    const all = isMissing ? [...watched, { user: nameOf(topic) }] : watched;
+    showList($('#members'), all.map(({ user, online }) => ({ key: user, online, action: isBlocked(user) ? 'Unblock' : 'Block' })), drawMember);
+  }
+
+  function drawMember({ key, online, action }) {
+    const button = key !== me && make('button', { value: key, ariaLabel: `${action} ${key}` }, action);
+    return make('li', {}, avatar(key), key, online && make('small', {}, 'online'), button);
   }
 
   async function add({ target }) {
@@ -51,16 +70,18 @@ export function openDetails(client, chat, signal) {
   }
 
   function open() {
-    $('#details p.problem').textContent = '';
     $('#add').hidden = !isGroup(topic);
-    $('#details').showModal();
+    openDialog('#details');
   }
 
   follow([chat.members, chat.status, client.chats], show, signal);
-  addEventListener('names', show, { signal });
+  for (const type of ['names', 'blocks']) addEventListener(type, show, { signal });
   signal.addEventListener('abort', close);
   $('#show-details').addEventListener('click', open, { signal });
   on('#add', 'submit', 'Not added', add, signal);
+  on('#members', 'click', 'Not changed', ({ target }) => target.matches('button') && setBlocked(target.value, !isBlocked(target.value)), signal);
+  on('#pin', 'click', 'Not changed', () => toggle(client, topic, 'pinned'), signal);
+  on('#put-away', 'click', 'Not changed', () => toggle(client, topic, 'archived'), signal);
   on('#mute', 'click', 'Not changed', () => chat.mute(isMuted() ? null : Date.now() + DAY_MS), signal);
   $('#clear').addEventListener('click', () => $('#clearing').showModal(), { signal });
   on('#clear-anyway', 'click', 'Not cleared', clear, signal);

@@ -49,6 +49,13 @@ export function complain(text) {
   if (!inDialog) $('#problem').hidden = false;
 }
 
+/** Opens a dialog without the input and the error of its last use. */
+export function openDialog(selector) {
+  for (const form of $(selector).querySelectorAll('form')) form.reset();
+  for (const problem of $(selector).querySelectorAll('p.problem')) problem.textContent = '';
+  $(selector).showModal();
+}
+
 /** Handles the event instead of the browser until the signal is aborted, and shows a failure. */
 export function on(selector, type, failure, act, signal) {
   async function handle(event) {

@@ -1,11 +1,18 @@
-// Requests to service.py, and what the browser remembers beside the library's store: the user, the names of groups, and drafts.
+// Requests to service.py, and what the browser remembers: the library's store, the user, the names of groups, and drafts.
+
+import { indexedDbStore, memoryStore } from '@magpiemq/chat';
+
+// Without HTTPS, browsers have no Web Locks.
+export const store = navigator.locks ? indexedDbStore() : memoryStore();
 
 export async function ask(method, path, body) {
   const options = { method, headers: { 'Content-Type': 'application/json' }, body: body && JSON.stringify(body) };
   const answer = await fetch(path, options).catch(() => Promise.reject(new Error('there is no connection')));
   const content = await answer.json().catch(() => ({}));
-  // The login has ended. The library's store keeps the unsent messages for the next one.
+  // The cookie has expired. The library's store keeps the unsent messages for the next login.
   if (answer.status === 401) switchUser(undefined);
+  // Another device has ended the login, so this one may be in the wrong hands.
+  if (answer.status === 410) await forgetUser();
   if (!answer.ok) throw new Error(content.error ?? answer.statusText);
   return content;
 }
@@ -20,6 +27,15 @@ export function switchUser(user) {
   location.reload();
 }
 addEventListener('storage', () => localStorage.user !== me && location.reload());
+
+/** Deletes all that the browser has stored, and shows the login. */
+export async function forgetUser() {
+  dispatchEvent(new Event('logout'));
+  await store.clear();
+  localStorage.clear();
+  history.replaceState(null, '', '/');
+  switchUser(undefined);
+}
 
 export const recall = (name) => JSON.parse(localStorage.getItem(`${me}/${name}`));
 
@@ -39,6 +55,9 @@ const asked = new Set();
 
 /** A group is `chat/42`, and a one-to-one chat is `chat/anna:ben`. */
 export const isGroup = (topic) => !topic.includes(':');
+
+/** The path of a chat at the service. */
+export const pathOf = (topic) => `/api/chats/${topic.slice('chat/'.length)}`;
 
 export const nameOf = (topic) => (isGroup(topic) ? (names[topic] ?? 'Group') : (topic.split(/[/:]/).slice(1).find((name) => name !== me) ?? me));
 

@@ -78,7 +78,7 @@ class Tutorial:
 
     def occupy(self, count):
         """Connects further clients for a moment, and returns their nodes."""
-        script = f"import broker; [print(broker.token(f'probe{{number}}', f'probe{{number}}', 600)) for number in range({count})]"
+        script = f"import broker, time; [print(broker.token(f'probe{{number}}', f'probe{{number}}', int(time.time()))) for number in range({count})]"
         tokens = self.compose.inside("backend", "env", "PYTHONPATH=/messenger", "python", "-c", script).split()
         with contextlib.ExitStack() as clients:
             for number, token in enumerate(tokens):

@@ -27,9 +27,12 @@ class PushService:
     def __init__(self):
         self.shown = []
         self.wake = lambda address: None
+        self.refusals = {}  # address -> status
 
     def take(self, body):
         pushed = json.loads(body)
+        if status := self.refusals.get(pushed["to"]):
+            return status
         self.shown.append(pushed)
         self.wake(pushed["to"])
         return 204

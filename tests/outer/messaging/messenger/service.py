@@ -81,17 +81,17 @@ class Service:
 
     def configure(self):
         self.ctl("acl", "add", "allow", "subscribe", "user/%u")
-        self.ctl("history", "set", "chat/+", "--for", "365d", "--bytes", "1GiB", "--edit-within", "48h")
+        self.ctl("history", "set", "chat/+", "--for", "365d", "--bytes", "1GiB", "--edit-within", "48h", "--only-stored")
         (self.home / "api.key").write_text(self.ctl("api-key", "add", "messenger", "--scope", "backend"))
         webhook = ("--url", f"http://127.0.0.1:{self.push_port}/", "--secret-file", "webhook.key", "--batch", "20")
-        self.ctl("sink", "add", "push", "--filter", "$events/push/+", *webhook)
+        self.ctl("sink", "add", "push", "--filter", "$events/push/+", "--filter", "$events/withdrawn/+", *webhook)
 
     def ctl(self, *arguments, **options):
         return self.cluster.nodes[0].ctl(*arguments, cwd=self.home, **options).stdout
 
     def token(self, user, client, **claims):
         """Returns a token like the service's, with further claims."""
-        claims |= {"sub": user, "client": client, "aud": "messenger", "exp": int(time.time()) + 3600}
+        claims |= {"sub": user, "client": client, "aud": "messenger", "iat": int(time.time()), "exp": int(time.time()) + 3600}
         return jwt.encode(claims, (self.home / "token.key").read_text(), "HS256")
 
     def token_for(self, name, *topics, actions=("subscribe",)):

@@ -1,26 +1,20 @@
 """The functions of docs/tutorials/messenger.md's service, with a stand-in for the broker that fails as it is told: what fails can be done again."""
 
-import base64
 import contextlib
 import json
-import os
+import sqlite3
 import threading
-from collections.abc import Callable
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from types import ModuleType
-from typing import Any
 from unittest.mock import patch
 
 import jwt
 import pytest
 
 from kit.messenger_page import PASSWORD
-from messaging.messenger.service import EXAMPLE
+from messaging.messenger.modules import CHEAP_HASH, Example, Login
 
 pytestmark = [pytest.mark.default, pytest.mark.story]
-
-Ask = Callable[..., Any]
 
 
 class Broker:
@@ -76,29 +70,18 @@ def home(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def service(home, broker):
-    """The example's module, which reads its environment when it is imported."""
-    with pytest.MonkeyPatch.context() as during_import:
-        for key in ("token", "session", "api"):
-            (home / f"{key}.key").write_bytes(base64.b64encode(os.urandom(32)))
-            during_import.setenv(f"{key.upper()}_KEY", str(home / f"{key}.key"))
-        during_import.setenv("DATABASE", str(home / "alone.db"))
-        during_import.setenv("BROKER_API", f"http://127.0.0.1:{broker.server.server_port}")
-        during_import.syspath_prepend(EXAMPLE)
-        import service
-
-    service.app.logger.disabled = True
-    return service
+def example(home, broker):
+    return Example(home, home / "alone.db", f"http://127.0.0.1:{broker.server.server_port}")
 
 
 @pytest.fixture(scope="module")
-def anna(service):
-    return sign_up(service, "anna")
+def anna(example):
+    return sign_up(example, "anna")
 
 
 @pytest.fixture(scope="module")
-def ben(service):
-    return sign_up(service, "ben")
+def ben(example):
+    return sign_up(example, "ben")
 
 
 @pytest.fixture(scope="module")
@@ -106,16 +89,10 @@ def chat(anna):
     return anna("POST", "/api/chats", 200, name="chat")["id"]
 
 
-def sign_up(service, name):
-    client = service.app.test_client()
-
-    def ask(method, path, status, **body):
-        answer = client.open(path, method=method, data=json.dumps(body), content_type="application/json")
-        assert answer.status_code == status, f"{name}: {method} {path}: {answer.status_code} {answer.text}, and not {status}"
-        return answer.json
-
-    ask("POST", "/api/users", 200, name=name, password=PASSWORD)
-    return ask
+def sign_up(example, name):
+    login = Login(example)
+    login("POST", "/api/users", 200, name=name, password=PASSWORD)
+    return login
 
 
 def test_a_change_of_members_that_fails_at_the_broker_can_be_repeated(broker, anna, ben, chat):
@@ -142,17 +119,17 @@ def test_a_change_of_members_that_fails_at_the_broker_can_be_repeated(broker, an
     ben("DELETE", f"{path}/members/me", 200)
 
 
-def test_a_token_carries_only_the_identity(anna: Ask) -> None:
+def test_a_token_carries_only_the_identity(anna: Login) -> None:
     token = jwt.decode(anna("POST", "/api/token", 200, client=None)["token"], options={"verify_signature": False})
-    assert token.keys() == {"sub", "client", "aud", "exp"}
+    assert token.keys() == {"sub", "client", "aud", "iat", "exp"}
 
 
-def test_two_users_have_one_direct_chat(broker: Broker, anna: Ask, ben: Ask) -> None:
+def test_two_users_have_one_direct_chat(broker: Broker, anna: Login, ben: Login) -> None:
     broker.asked.clear()
     anna("POST", "/api/chats", 404, name="@nobody")
     assert not broker.asked, f"a chat with an unknown user causes {broker.asked}"
     ids = {anna("POST", "/api/chats", 200, name="@ben")["id"], ben("POST", "/api/chats", 200, name="@anna")["id"]}
-    added = {(one["user"], one["filter"]) for *_, body in broker.asked for one in body["add"]}
+    added = {(one["user"], one["filter"]) for *_, body in broker.asked for one in body.get("add", [])}
     assert ids == {"anna:ben"} and added == {("anna", "chat/anna:ben"), ("ben", "chat/anna:ben")}, f"the chats are {ids}, with {added}"
     broker.failures = [("GET", "/users/anna/memberships", 200, {"memberships": [{"filter": "chat/anna:ben"}], "next": None})]
     broker.asked.clear()
@@ -161,46 +138,51 @@ def test_two_users_have_one_direct_chat(broker: Broker, anna: Ask, ben: Ask) -> 
     broker.failures = []
 
 
-def test_a_client_id_and_a_push_address_belong_to_one_user(service: ModuleType, anna: Ask, ben: Ask) -> None:
+def test_a_client_id_and_a_push_address_belong_to_one_user(example: Example, anna: Login, ben: Login) -> None:
     def phones() -> list[tuple[str, str]]:
-        with contextlib.closing(service.database.connect()) as database:
-            return [tuple(row) for row in database.execute("SELECT address, user FROM phones")]
+        return example.rows("SELECT address, user FROM push_addresses")
 
     client = ben("POST", "/api/token", 200, client=None)["client"]
     assert ben("POST", "/api/token", 200, client=client)["client"] == client, "a device does not keep its client id"
     assert anna("POST", "/api/token", 200, client=client)["client"] != client, "a user gets a token for another's client id"
     for user in (anna, ben):
         user("PUT", "/api/push", 200, address="phone")
-    anna("POST", "/api/logout", 200, address="phone")
+    anna("POST", "/api/logout", 200)
     assert phones() == [("phone", "ben")], f"the phones are {phones()}"
-    ben("POST", "/api/logout", 200, address="phone")
+    ben("POST", "/api/logout", 200)
     assert not phones(), "a phone is notified after its logout"
 
 
-def test_the_limits_apply_to_each_user(service: ModuleType, broker: Broker) -> None:
-    limits = service.limits
-    eve, cem = (sign_up(service, name) for name in ("eve", "cem"))
+def test_the_limits_apply_to_each_user(example: Example, broker: Broker) -> None:
+    limits = example.limits
+    eve, cem = (sign_up(example, name) for name in ("eve", "cem"))
     cem("PUT", "/api/push", 200, address="cem")
     for number in range(limits.PHONES_MAX + 1):
         eve("PUT", "/api/push", 200, address=str(number))
-    with contextlib.closing(service.database.connect()) as database:
-        phones = {row["address"] for row in database.execute("SELECT address FROM phones")}
+    phones = {address for address, in example.rows("SELECT address FROM push_addresses")}
     assert phones == {"cem", *map(str, range(1, limits.PHONES_MAX + 1))}, f"the phones are {phones}"
 
-    def add(inviter: Ask, chat: int, name: str, status: int) -> None:
+    def add(inviter: Login, name: str, status: int) -> None:
+        """Eve has already added Cem to another chat."""
         broker.asked.clear()
-        broker.failures = [("GET", "/memberships", 200, {"memberships": [{"filter": f"chat/{chat}"}], "next": None})]
-        inviter("POST", f"/api/chats/{chat}/members", status, names=[name])
+        broker.failures = [
+            ("GET", "/memberships", 200, {"memberships": [{"filter": "chat/2"}], "next": None}),
+            ("GET", "/users/cem/memberships", 200, {"memberships": [{"filter": "chat/1", "data": '{"added_by": "eve"}'}], "next": None}),
+        ]
+        inviter("POST", "/api/chats/2/members", status, names=[name])
         assert broker.times("POST", "/memberships") == (status == 200), f"{status} comes with {broker.asked}"
+        broker.failures = []
 
-    with patch.multiple(limits, INVITATIONS_MAX=2, INVITATIONS_OF_ONE_USER_MAX=1):
-        add(eve, 1, "cem", 200)
-        add(eve, 2, "cem", 409)
-        add(eve, 2, "anna", 200)
-        add(eve, 2, "ben", 409)
-        add(cem, 3, "anna", 200)
-        cem("DELETE", "/api/chats/1/members/me", 200)
-        add(eve, 2, "ben", 200)
+    with patch.multiple(limits, INVITATIONS=limits.Rate("", 2, 3600), INVITATIONS_OF_ONE_USER_MAX=1, BLOCKS_MAX=1, LOGINS_MAX=2):
+        add(eve, "cem", 409)
+        add(eve, "anna", 200)
+        add(eve, "ben", 429)
+        add(cem, "anna", 200)
+        add(example.log_in("anna"), "cem", 200)
+        for user, name, status in ((eve, "eve", 400), (eve, "nobody", 404), (eve, "anna", 200), (eve, "ben", 409), (cem, "ben", 200)):
+            user("PUT", f"/api/blocks/{name}", status)
+        logins = [example.log_in("ben") for _ in range(3)]
+        assert [login.attempt("GET", "/api/blocks").status_code for login in logins] == [410, 200, 200]
     for rate in ("GROUPS", "REQUESTS"):
         with patch.object(limits, rate, limits.Rate("", 1, 3600)) as limited:
             for user, status in ((eve, 200), (eve, 429), (cem, 200)):
@@ -209,20 +191,45 @@ def test_the_limits_apply_to_each_user(service: ModuleType, broker: Broker) -> N
             eve("POST", "/api/chats", 200, name="group")
 
 
-def test_sign_ups_and_logins_are_limited_by_network(service: ModuleType) -> None:
+def test_a_job_that_fails_is_retried_and_delays_no_other(example: Example, broker: Broker) -> None:
+    example.run_jobs()
+    for name in ("anna", "anna", "ben"):
+        example.log_in(name)("DELETE", "/api/logins/others", 200)
+    broker.asked.clear()
+    broker.failures = [("DELETE", "/users/anna/tokens", 401, {"error": "unknown key"})]
+    with patch.object(example.jobs, "RETRY_S", 0):
+        for expected in ([1, 1], [2, 1], [2, 1]):
+            example.run_jobs()
+            assert [broker.times("DELETE", f"/users/{name}/tokens") for name in ("anna", "ben")] == expected
+
+
+def test_sign_ups_and_logins_are_limited_by_network(example: Example) -> None:
     """The first two addresses are in one network. The third gets the name that the second was refused."""
     for rate, path in (("SIGN_UPS", "/api/users"), ("PASSWORDS", "/api/login")):
-        with patch.object(service.limits, rate, service.limits.Rate("", 1, 3600)):
+        with patch.object(example.limits, rate, example.limits.Rate("", 1, 3600)):
             for name, address, status in (("dan", "2001:db8::1", 200), ("fay", "2001:db8::2", 429), ("fay", "192.0.2.1", 200)):
-                answer = service.app.test_client().post(path, json={"name": name, "password": PASSWORD}, environ_base={"REMOTE_ADDR": address})
+                answer = example.service.app.test_client().post(path, json={"name": name, "password": PASSWORD}, environ_base={"REMOTE_ADDR": address})
                 assert answer.status_code == status, f"{path} from {address} gets {answer.status_code}, and not {status}"
 
 
-def test_a_lost_database_gives_no_old_chat_or_name_to_a_stranger(home: Path, broker: Broker, service: ModuleType, chat: str) -> None:
+def test_a_lost_database_gives_no_old_chat_or_name_to_a_stranger(home: Path, broker: Broker, example: Example, chat: str) -> None:
     """The broker still has the users' chats."""
     for file in home.glob("alone.db*"):
         file.unlink()
-    stranger = sign_up(service, "stranger")
+    stranger = sign_up(example, "stranger")
     assert stranger("POST", "/api/chats", 200, name="chat")["id"] != chat, "a new group has the topic of an old one"
     broker.failures = [("GET", "/users/anna/memberships", 200, {"memberships": [{"filter": f"chat/{chat}"}], "next": None})]
     stranger("POST", "/api/users", 409, name="anna", password=PASSWORD)
+
+
+def test_a_database_of_release_0_6_keeps_its_accounts(home: Path, example: Example) -> None:
+    for file in home.glob("alone.db*"):
+        file.unlink()
+    with contextlib.closing(sqlite3.connect(home / "alone.db")) as old, old:
+        old.execute("CREATE TABLE users (name TEXT PRIMARY KEY, password TEXT NOT NULL)")
+        old.execute("CREATE TABLE phones (address TEXT PRIMARY KEY, user TEXT NOT NULL REFERENCES users)")
+        old.execute("INSERT INTO users VALUES ('old', ?)", [CHEAP_HASH])
+        old.execute("INSERT INTO phones VALUES ('phone', 'old')")
+    login = Login(example)
+    login("POST", "/api/login", 200, name="old", password=PASSWORD)
+    login("DELETE", "/api/users/me", 200, password=PASSWORD)

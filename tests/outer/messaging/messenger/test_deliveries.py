@@ -52,7 +52,7 @@ def test_a_member_cannot_read_other_chats_and_publishes_only_text(service):
             device.send(packets.publish(topic, payload, 1, retain=retain, properties=packets.user_property("magpie-key", key) if key else b""))
             while (packet := device.receive()).kind != packets.PUBACK:
                 assert b"no id" not in packet.payload, "a message at QoS 0 is delivered"
-            reason = "must not be retained" if retain else "a message is a text"
+            reason = "without RETAIN" if retain else "a message is a text"
             assert packet.code == code and (not code or reason in packet.reason()), f"{payload[:20]} gets {packet}"
     with contextlib.closing((device := history.Device(service, "mallory", access["client"], access["token"])).raw):
         stored = [(one["sender"], one["payload"]) for one in device.ask(topic)["messages"]]
@@ -219,7 +219,7 @@ def test_notifications_have_a_preview_and_skip_former_members_the_sender_and_mut
             assert any(stay.joining <= done and first <= stay.left for stay in stays), f"the event for {name} names {user}, who was no member: {stays}"
             assert user != name[1] and (user, name[0]) not in world.muted, f"{user} is the sender or has muted the chat: {event}"
     for shown in world.push.shown:
-        if shown["collapse_id"] in topics:
+        if shown.get("collapse_id") in topics:
             name, user = names[shown["collapse_id"], shown["id"]], devices[shown["to"]].user
             title = f"chat of {world.owners[name[0].removeprefix('chat/')]}"
             assert (shown["title"], shown["body"]) == (title, f"{name[1]}: {text_of(name)}"), f"the notification for {name} is {shown}"

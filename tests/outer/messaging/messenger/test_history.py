@@ -158,7 +158,7 @@ def test_a_deleted_message_is_in_no_data_directory_after_a_forced_erasure(world)
     with contextlib.closing(connect("regretful")) as device:
         for text in (kept, secret):
             stamp = device.publish(topic, text.encode()).user_properties()["magpie-id"]
-    wait_until("the preview is pushed", 30, lambda: any(secret in shown["body"] for shown in world.push.shown))
+    wait_until("the preview is pushed", 30, lambda: any(secret in shown.get("body", "") for shown in world.push.shown))
     # Erasure leaves a push event alone while it is queued, and this suite's own subscriber may be slow.
     wait_until("the event is acknowledged", 30, lambda: nodes[0].api.get("/users/events/devices")["devices"][0]["waiting_messages"] == 0)
     for node in nodes:

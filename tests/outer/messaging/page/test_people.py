@@ -87,7 +87,7 @@ def test_two_devices_share_unread_counts_and_mutes_and_receipts_and_pushes_arriv
         anna.write(text)
     for device in (phone, laptop):
         device.has_row("anna", "two", "2")
-    wait_until("the phone is notified", 30, lambda: any(one["body"] == "anna: two" for one in push.shown))
+    wait_until("the phone is notified", 30, lambda: any(one.get("body") == "anna: two" for one in push.shown))
     assert anna.contents(".receipt") == ["✓", "✓"], f"unread messages have the receipts {anna.contents('.receipt')}"
     laptop.enter("anna")
     phone.has_row("anna", "two")
@@ -310,7 +310,7 @@ def test_a_mention_pushes_through_a_mute_and_clearing_reaches_only_the_users_dev
     phone.has_row("anna", "mail@ben", "1")
     anna.write("@Ben, ask @nobody")
     phone.has_row("anna", "@Ben, ask @nobody", "@ 2")
-    wait_until("the phone is notified", 30, lambda: any(one["body"] == "anna: @Ben, ask @nobody" for one in push.shown))
+    wait_until("the phone is notified", 30, lambda: any(one.get("body") == "anna: @Ben, ask @nobody" for one in push.shown))
     for device in (phone, laptop):
         device.enter("anna")
         becomes("the mentions", lambda device=device: device.contents(".mentions-me .text"), ["@Ben, ask @nobody"])
@@ -370,11 +370,8 @@ def test_leaving_and_logging_out_remove_the_messages_from_the_browser(anna, phon
     becomes("the laptop's chat", lambda: (laptop.texts(), laptop.contents("#edge")), ([], ["You are not in this chat."]))
     # The request itself is answered only when the killed node has been declared down.
     becomes("the phone's open chat", lambda: phone.evaluate("location.hash"), "")
-    # Chromium logs these for the connections that this suite breaks. MQTT.js writes to a socket until its `close` event.
-    broken = ("WebSocket connection to", "WebSocket is already in CLOSING or CLOSED state.")
     for device in (anna, phone, laptop):
-        errors = [error for error in device.errors() if not error.startswith(broken)]
-        assert not errors, f"the page says {errors}"
+        assert not device.faults(), f"the page says {device.faults()}"
     # The other tab has an unsent text, and is next in line to write the cache.
     phone.tab(1)
     phone.open("")
@@ -402,4 +399,3 @@ def test_ctrl_c_stops_everything_and_the_next_run_has_the_same_chats(messenger):
         anna.begin("@ben")
         anna.write("again")
         anna.ends_with("goodbye", "again")
-    messenger.stop()

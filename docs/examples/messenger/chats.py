@@ -1,0 +1,85 @@
+"""Chats and their members. The topic is chat/42 for a group, and chat/anna:ben for a one-to-one chat."""
+
+import json
+import secrets
+
+import broker
+import jobs
+import limits
+import permissions
+from broker import Json
+from flask import Blueprint, abort, current_app
+from web import db, field, given, me, require_users
+
+routes = Blueprint("chats", __name__)
+
+
+@routes.get("/api/names")
+def group_names() -> Json:
+    mine = db().execute("SELECT id, name FROM groups WHERE id IN (SELECT value FROM json_each(?))", [json.dumps(list(broker.chats_of(me())))])
+    return {f"chat/{group['id']}": group["name"] for group in mine}
+
+
+@routes.post("/api/chats")
+def begin_chat() -> Json:
+    """Creates a group, or for the name @USER a one-to-one chat. Both users get the same topic, whichever of them begins."""
+    users, name = [me()], field("name", 100)
+    if name.startswith("@"):
+        users = sorted([*users, name[1:]])
+        chat = ":".join(users)
+    else:
+        limits.GROUPS.take(me())
+        # A counter would repeat after a restore of the database, and lead into an existing group.
+        chat = str(secrets.randbits(53))
+        with db():
+            db().execute("INSERT INTO groups VALUES (?, ?)", [chat, name])
+    join(chat, set(users))
+    return {"id": chat}
+
+
+@routes.post("/api/chats/<int:group>/members")
+def add_members(group: int) -> Json:
+    require_member(str(group))
+    names = given("names")
+    if not isinstance(names, list) or not 0 < len(names) <= 1000 or not all(isinstance(name, str) for name in names):
+        abort(400, "names: a list of 1 to 1,000 users")
+    join(str(group), set(names))
+    return {}
+
+
+@routes.delete("/api/chats/<chat>/members/me")
+def leave(chat: str) -> Json:
+    broker.call("POST", "/memberships", {"remove": [{"user": me(), "filter": f"chat/{chat}"}]})
+    return {}
+
+
+def require_member(chat: str) -> None:
+    if chat not in broker.chats_of(me()):
+        abort(404, "there is no such chat")
+
+
+def join(chat: str, users: set[str]) -> None:
+    """One request subscribes all devices of the users, and grants their permissions. Existing members stay as they are."""
+    inviter = me()
+    require_users(users)
+    limits.INVITATIONS.take(inviter, len(users - {inviter}))
+    data = json.dumps({"added_by": inviter})
+    for user in users - {inviter}:
+        if permissions.has_blocked(db(), user, inviter):
+            abort(403, f"you cannot add {user} to a chat")
+        added = [other for other, membership in broker.chats_of(user).items() if membership.get("data") == data and other != chat]
+        if len(added) >= limits.INVITATIONS_OF_ONE_USER_MAX:
+            abort(409, f"you have added {user} to too many chats: ask another member to do it")
+    granted = {user: options for user in users if (options := permissions.options(db(), user, chat))}
+    common = {"filter": f"chat/{chat}", "if": "absent", "history": "all", "data": data}
+    try:
+        result = broker.call("POST", "/memberships", {"add": [{"user": user, **common, **options} for user, options in granted.items()]})
+    finally:
+        # A user may have been blocked, silenced or deleted meanwhile. That job found no membership to change.
+        with db():
+            for user in [user for user, options in granted.items() if options != permissions.options(db(), user, chat)]:
+                jobs.add(db(), jobs.update_membership, user, chat)
+    if result["warning"]:
+        current_app.logger.warning("%s", result["warning"])
+    for one in result["refused"]:
+        abort(409, f"{one['user']}: {one['error']}")

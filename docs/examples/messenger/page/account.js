@@ -1,0 +1,51 @@
+// The user's account: logging out, the blocked users, and deleting the account.
+
+import { blockedUsers, setBlocked } from './blocks.js';
+import { $, avatar, make, on, openDialog, showList } from './dom.js';
+import { ask, forgetUser } from './service.js';
+
+export function openAccount(client) {
+  function showBlocked() {
+    const draw = ({ key }) => make('li', {}, avatar(key), key, make('button', { value: key, ariaLabel: `Unblock ${key}` }, 'Unblock'));
+    showList($('#blocked'), blockedUsers().map((key) => ({ key })), draw);
+    $('#account h3').hidden = blockedUsers().length === 0;
+  }
+
+  function open() {
+    $('#account [role=status]').textContent = '';
+    openDialog('#account');
+  }
+
+  async function logOut() {
+    await ask('POST', '/api/logout');
+    await forgetUser();
+  }
+
+  async function logOutOthers() {
+    await ask('DELETE', '/api/logins/others');
+    $('#account [role=status]').textContent = 'Your other devices are logged out.';
+  }
+
+  function askToDelete() {
+    $('#account').close();
+    openDialog('#deleting');
+  }
+
+  async function deleteAccount({ target }) {
+    await ask('DELETE', '/api/users/me', { password: target.elements.password.value });
+    await forgetUser();
+  }
+
+  showBlocked();
+  addEventListener('blocks', showBlocked);
+  $('#show-account').addEventListener('click', open);
+  $('#delete-account').addEventListener('click', askToDelete);
+  on('#blocked', 'click', 'Still blocked', ({ target }) => target.matches('button') && setBlocked(target.value, false));
+  on('#logout-others', 'click', 'They are still logged in', logOutOthers);
+  on('#deleting > form', 'submit', 'Not deleted', deleteAccount);
+  on('#logout', 'click', 'You are still logged in', async () => ((await client.countUnsent()) > 0 ? $('#unsent').showModal() : logOut()));
+  on('#logout-anyway', 'click', 'You are still logged in', () => {
+    $('#unsent').close();
+    return logOut();
+  });
+}
