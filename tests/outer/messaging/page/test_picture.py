@@ -35,6 +35,7 @@ def test_the_picture_of_a_desktop_and_a_phone(messenger, tmp_path):
             mia.key("Enter")
             mia.see(name)
             becomes("the field is cleared", lambda: mia.value("Name of somebody to add"), "")
+        mia.press("Pin")
         mia.key("Escape")
         tom.enter(GROUP)
         jimin.enter(GROUP)
