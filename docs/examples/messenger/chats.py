@@ -2,6 +2,7 @@
 
 import json
 import secrets
+import time
 
 import broker
 import jobs
@@ -72,13 +73,12 @@ def join(chat: str, users: set[str]) -> None:
             abort(409, f"you have added {user} to too many chats: ask another member to do it")
     granted = {user: options for user in users if (options := permissions.options(db(), user, chat))}
     common = {"filter": f"chat/{chat}", "if": "absent", "history": "all", "data": data}
-    try:
-        result = broker.call("POST", "/memberships", {"add": [{"user": user, **common, **options} for user, options in granted.items()]})
-    finally:
-        # A user may have been blocked, silenced or deleted meanwhile. That job found no membership to change.
-        with db():
-            for user in [user for user, options in granted.items() if options != permissions.options(db(), user, chat)]:
-                jobs.add(db(), jobs.update_membership, user, chat)
+    # If this process dies, or the broker does not respond, the job runs after the request has ended.
+    with db():
+        jobs.add(db(), jobs.finish_join, chat, json.dumps(granted), due=time.time() + 2 * broker.RETRY_S)
+    result = broker.call("POST", "/memberships", {"add": [{"user": user, **common, **options} for user, options in granted.items()]})
+    with db():
+        jobs.add(db(), jobs.finish_join, chat, json.dumps(granted))
     if result["warning"]:
         current_app.logger.warning("%s", result["warning"])
     for one in result["refused"]:

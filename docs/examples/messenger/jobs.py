@@ -42,6 +42,13 @@ def update_membership(db: Connection, user: str, chat: str) -> None:
         broker.call("POST", "/memberships", {"remove": [membership]})
 
 
+def finish_join(db: Connection, chat: str, granted: str) -> None:
+    """A user may have been blocked, silenced or deleted during the join. That job found no membership to change."""
+    for user, options in json.loads(granted).items():
+        if options != permissions.options(db, user, chat):
+            update_membership(db, user, chat)
+
+
 def apply_block(db: Connection, user: str, other: str) -> None:
     """Closes or opens the chat of the two users, and makes the user's devices fetch the list of blocks."""
     for member in (other, user):
@@ -56,12 +63,12 @@ def delete_message(_db: Connection, chat: str, message_id: str) -> None:
 
 
 Job = Callable[..., None]
-JOBS: dict[str, Job] = {job.__name__: job for job in (revoke_tokens, erase_user, update_membership, apply_block, delete_message)}
+JOBS: dict[str, Job] = {job.__name__: job for job in (revoke_tokens, erase_user, update_membership, finish_join, apply_block, delete_message)}
 
 
-def add(db: Connection, job: Job, *arguments: str) -> None:
+def add(db: Connection, job: Job, *arguments: str, due: float = 0) -> None:
     """Replaces an equal job, so a user who repeats a request cannot fill the queue. The caller commits."""
-    db.execute("INSERT OR REPLACE INTO jobs (name, arguments) VALUES (?, ?)", [job.__name__, json.dumps(arguments)])
+    db.execute("INSERT OR REPLACE INTO jobs (name, arguments, due) VALUES (?, ?, ?)", [job.__name__, json.dumps(arguments), due])
 
 
 def run() -> None:

@@ -176,6 +176,28 @@ def test_neither_leaving_nor_a_race_lifts_a_block_or_a_silence(group: Group, exa
     assert group.may_publish(f"chat/{chat}") == {friend: False, troll: False}
 
 
+def test_a_block_closes_the_chat_of_a_join_whose_process_has_died(group: Group, example: Example) -> None:
+    _, friend, troll = group.names
+    call = example.broker.call
+
+    def block_and_die(method: str, route: str, body: Any = None) -> Any:
+        if method != "POST" or body["add"][0]["if"] != "absent":
+            return call(method, route, body)
+        with example.db() as db:
+            db.execute("INSERT INTO blocks VALUES (?, ?)", [friend, troll])
+        example.run_jobs()
+        call(method, route, body)
+        raise SystemExit
+
+    with patch.object(example.broker, "call", block_and_die), pytest.raises(SystemExit):
+        group.logins[troll]("POST", "/api/chats", 200, name=f"@{friend}")
+    topic = f"chat/{friend}:{troll}"
+    assert group.may_publish(topic) == {friend: True, troll: True}
+    with example.db() as db:
+        db.execute("UPDATE jobs SET due = 0")
+    assert group.may_publish(topic) == {friend: False, troll: False}
+
+
 def test_a_report_needs_a_member_and_keeps_the_edits_of_a_deleted_message(group: Group, example: Example, capsys: pytest.CaptureFixture[str]) -> None:
     route = f"/api/chats/{group.chat}/reports"
     message = group.event(group.troll)["id"]

@@ -48,6 +48,7 @@ class Case:
         self.access = self.phone("POST", "/api/token", 200)
         self.chat = self.laptop("POST", "/api/chats", 200, name=f"@{self.bob}")["id"]
         self.topic = f"chat/{self.chat}"
+        example.run_jobs()
         messages = [{"topic": self.topic, "payload": text, "sender": sender, "qos": 1} for sender, text in ((self.ann, "hello"), (self.bob, "rude"))]
         self.rude = self.node.api.call("POST", "/publish", {"messages": messages})["results"][-1]["id"]
         self.steps = FORK.RawValue("i")
