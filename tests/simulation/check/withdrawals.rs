@@ -103,7 +103,11 @@ pub(super) fn senders_are_real(record: &Record, found: &mut Found) {
                 continue;
             };
             let message = record.message(id);
-            let is_own = message.user.is_some_and(|it| *name == format!("user{it}"));
+            let is_own = match message.user {
+                Some(user) => *name == format!("user{user}"),
+                // Workers and observers have the token of a service.
+                None => !message.is_by_backend && name == "service",
+            };
             if !is_own || message.is_quiet || *position > event.position {
                 let detail = format_args!("{name} with {id} at {:?}", event.at.time);
                 found.add("a push event lists only senders of its interval", detail);
@@ -146,7 +150,11 @@ pub(super) fn no_sender_is_missing(record: &Record, found: &mut Found) {
         }
         let lists = |event: &PushEvent| match message.user {
             Some(sender) => event.senders.get(&format!("user{sender}")) >= Some(&position),
-            None => event.has_more_senders && event.position >= position,
+            // The sender is a service, or anonymous.
+            None => {
+                (!message.is_by_backend && event.senders.get("service") >= Some(&position))
+                    || (event.has_more_senders && event.position >= position)
+            }
         };
         for user in (0..USERS).filter(|it| message.user != Some(*it)) {
             let name = format!("user{user}");
