@@ -12,8 +12,8 @@ use magpie_codec::{
 };
 use magpie_state::control::ROUTE_LIMITS;
 use magpie_state::{
-    Archived, HistoryRule, MembershipOptions, MembershipTexts, Restrictions, TopicMembership,
-    VisibleHistory,
+    Archived, HistoryRule, MembershipOptions, MembershipTexts, OpaqueText, Restrictions,
+    TopicMembership, VisibleHistory,
 };
 
 use crate::findings::Origin;
@@ -285,8 +285,8 @@ fn membership<'a>(fields: &mut Fields<'a>, latest_ms: u64) -> Parsed<Membership<
         cleared_ms: fields.time(["cleared_at", "cleared_at_ms"], latest_ms)?,
         muted_until_ms: fields.time(["muted_until", "muted_until_ms"], u64::MAX)?,
         texts: MembershipTexts {
-            data: fields.optional("data", Value::checked)?,
-            private: fields.optional("private", Value::checked)?,
+            data: fields.optional("data", opaque_text)?,
+            private: fields.optional("private", opaque_text)?,
         },
     };
     let times = [
@@ -302,6 +302,11 @@ fn membership<'a>(fields: &mut Fields<'a>, latest_ms: u64) -> Parsed<Membership<
         return Err("a filter with a wildcard takes no \"private\"".into());
     }
     Ok(membership)
+}
+
+/// A JSON column of the source becomes its text.
+fn opaque_text(value: Value<'_>) -> Parsed<OpaqueText> {
+    OpaqueText::try_from(&*value.text()?).map_err(|error| format!("it {error}"))
 }
 
 fn group_filter(value: Value<'_>) -> Parsed<TopicFilter> {
