@@ -17,6 +17,10 @@ impl Origin {
     pub(crate) const fn first_of(source: usize) -> Self {
         Self((source as u64) << LINE_BITS | 1)
     }
+
+    pub(crate) const fn line(self) -> u64 {
+        self.0 % (1 << LINE_BITS)
+    }
 }
 
 /// One malformed rule leaves all its messages without a rule, so conflicts are listed last.
@@ -98,8 +102,8 @@ impl Findings {
         }
     }
 
-    fn locate(&self, Origin(origin): Origin) -> String {
-        let source = &self.sources[(origin >> LINE_BITS) as usize];
-        format!("{source}:{}", origin % (1 << LINE_BITS))
+    fn locate(&self, origin: Origin) -> String {
+        let source = &self.sources[(origin.0 >> LINE_BITS) as usize];
+        format!("{source}:{}", origin.line())
     }
 }

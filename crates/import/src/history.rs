@@ -16,12 +16,12 @@ use magpie_history::{BlockWriter, Entry};
 use magpie_state::{HistoryRules, PartitionId, Position, partition_of};
 use serde::Serialize;
 
-use crate::MessageCounts;
 use crate::findings::Findings;
 use crate::output::{ID_MAP, Output};
 use crate::record::{Draft, Link, put_name, take_name_bytes};
 use crate::rules::Rule;
 use crate::sorter::{Sorted, Sorter};
+use crate::{MessageCounts, RuleReport};
 
 const BLOCK_BYTES: usize = 64 << 10;
 
@@ -129,11 +129,12 @@ impl History {
         Ok(())
     }
 
-    /// `stored` has the same rules in the same order, with their ids.
+    /// `stored` has the same rules in the same order, with their ids, and so has `reports`.
     pub(crate) fn write(
         self,
         output: &Output<'_>,
         stored: &HistoryRules,
+        reports: &mut [RuleReport],
     ) -> io::Result<MessageCounts> {
         let mut records = self.sorter.finish()?;
         let mut map = output.create(ID_MAP)?;
@@ -142,6 +143,7 @@ impl History {
             let mut part = output.begin_part(partition)?;
             for (number, rule) in self.rules.iter().enumerate() {
                 let mut list_once = |position, draft: &Draft<'_>| {
+                    reports[number].messages += u64::from(rule.keeps(draft));
                     let is_qos0 = draft.archived().is_qos0();
                     if self.rules[..number]
                         .iter()

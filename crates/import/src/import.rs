@@ -52,7 +52,7 @@ impl Import {
         let mut history = History::new(&scratch, rules, &header);
         let index = timeline.number(&mut references, &mut history, &mut members, &findings)?;
         references.resolve(&scratch, &mut history, &mut members, &findings)?;
-        let rules = Vec::from_iter(history.rules.iter_mut().map(|it| it.settle(&findings)));
+        let mut rules = Vec::from_iter(history.rules.iter_mut().map(|it| it.settle(&findings)));
         let max_packet_size = history.message_bytes_max as u64;
 
         let mut control = new_control(header.cluster, self.settings, &history.rules);
@@ -69,7 +69,7 @@ impl Import {
         };
         let written = thread::scope(|scope| {
             let members = scope.spawn(|| members.write(&output, &control, &findings));
-            let counts = history.write(&output, control.history())?;
+            let counts = history.write(&output, control.history(), &mut rules)?;
             Ok((counts, members.join().expect("writing does not panic")?))
         });
         let (counts, members) = written.map_err(|error| output.failed(error))?;

@@ -125,8 +125,9 @@ impl Input {
                 }
                 for (bookmark, id) in &membership.ids {
                     let topic = membership.filter.as_str();
+                    let window = membership.window(*bookmark);
                     self.references
-                        .add_query(topic, id, &key.query(*bookmark))?;
+                        .add_query(topic, id, window, &key.query(*bookmark))?;
                 }
             }
         }
@@ -139,7 +140,8 @@ impl Chunks {
     fn next(&mut self, chunk: &mut Vec<u8>) -> Result<Option<Origin>, Error> {
         loop {
             if let Some(OpenSource { name, lines, next }) = &mut self.current {
-                read_lines(lines, chunk).map_err(|error| Error::Input(name.clone(), error))?;
+                read_lines(lines, *next, chunk)
+                    .map_err(|error| Error::Input(name.clone(), error))?;
                 if !chunk.is_empty() {
                     let first = *next;
                     next.0 += memchr::memchr_iter(b'\n', chunk).count() as u64;
@@ -161,11 +163,14 @@ impl Chunks {
     }
 }
 
-fn read_lines(lines: &mut impl BufRead, chunk: &mut Vec<u8>) -> io::Result<()> {
+fn read_lines(lines: &mut impl BufRead, first: Origin, chunk: &mut Vec<u8>) -> io::Result<()> {
     chunk.clear();
     lines.take(CHUNK_BYTES).read_to_end(chunk)?;
     if lines.take(LINE_BYTES_MAX).read_until(b'\n', chunk)? as u64 == LINE_BYTES_MAX {
-        let why = "a line is longer than 64 MiB; put each JSON object on a line of its own";
+        let before = memchr::memchr_iter(b'\n', &chunk[..chunk.len() - 1]).count();
+        let line = first.line() + before as u64;
+        let why =
+            format!("line {line} is longer than 64 MiB; put each JSON object on a line of its own");
         return Err(io::Error::other(why));
     }
     Ok(())
@@ -185,11 +190,19 @@ impl Source {
             Self::File(path) => Box::new(fs::File::open(path)?),
         };
         let mut start = Vec::new();
-        rest.by_ref().take(2).read_to_end(&mut start)?;
+        rest.by_ref().take(4).read_to_end(&mut start)?;
         let whole = Cursor::new(start.clone()).chain(rest);
+        let compressed = |tool| {
+            let why = format!("it is compressed with {tool}; decompress it, or use gzip");
+            Err(io::Error::other(why))
+        };
         match start[..] {
-            [0x1f, 0x8b] => Ok(Box::new(BufReader::new(MultiGzDecoder::new(whole)))),
-            [0xff, 0xfe] | [0xfe, 0xff] => Err(io::Error::other(
+            [0xfd, b'7', b'z', b'X'] => compressed("xz"),
+            [0x28, 0xb5, 0x2f, 0xfd] => compressed("zstd"),
+            [b'B', b'Z', b'h', _] => compressed("bzip2"),
+            [b'P', b'K', 3, 4] => compressed("zip"),
+            [0x1f, 0x8b, ..] => Ok(Box::new(BufReader::new(MultiGzDecoder::new(whole)))),
+            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err(io::Error::other(
                 "it is UTF-16; convert it with iconv -f UTF-16 -t UTF-8",
             )),
             _ => Ok(Box::new(BufReader::new(whole))),

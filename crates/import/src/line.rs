@@ -66,7 +66,7 @@ impl<'a> Line<'a> {
             return Ok(Self::Empty);
         }
         if !line.starts_with('{') {
-            return Err("expected one JSON object on each line".into());
+            return Err("expected one JSON object on each line; psql needs -qAt for that".into());
         }
         let mut fields = Fields::parse(line).map_err(|error| explain_syntax(line, &error))??;
         let kind = fields.required("type", Value::name)?;
@@ -255,7 +255,8 @@ fn mentions(value: Value<'_>) -> Parsed<UserProperties> {
 }
 
 fn membership<'a>(fields: &mut Fields<'a>, latest_ms: u64) -> Parsed<Membership<'a>> {
-    fields.trust_units(dumped::is_membership(fields));
+    let is_dumped = dumped::is_membership(fields);
+    fields.trust_units(is_dumped);
     let user = fields.required("user", Value::name)?;
     let filter = fields.required("filter", group_filter)?;
     let history = fields.optional("history", |it| match &*it.text()? {
@@ -288,6 +289,7 @@ fn membership<'a>(fields: &mut Fields<'a>, latest_ms: u64) -> Parsed<Membership<
             data: fields.optional("data", opaque_text)?,
             private: fields.optional("private", opaque_text)?,
         },
+        is_dumped,
     };
     let times = [
         membership.read_ms,

@@ -29,6 +29,8 @@ use crate::sorter::{Sorted, Sorter};
 
 const TERMS: u8 = 0;
 const ANSWER: u8 = 1;
+/// A marker's time may be rounded to seconds, or be that of a transaction that overlaps a message's.
+const SLACK_MS: u64 = 1000;
 
 /// A membership as the input has it.
 pub(crate) struct Membership<'a> {
@@ -41,10 +43,20 @@ pub(crate) struct Membership<'a> {
     pub(crate) cleared_ms: Option<u64>,
     pub(crate) muted_until_ms: Option<u64>,
     pub(crate) texts: MembershipTexts,
+    pub(crate) is_dumped: bool,
+}
+
+/// The limits that a bookmark's time sets to its position.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Window {
+    /// The bookmark covers all messages before this time.
+    pub(crate) earliest_ms: u64,
+    /// The bookmark covers no message after this time.
+    pub(crate) latest_ms: u64,
 }
 
 /// The positions that a membership holds.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Bookmark {
     Joined,
     Read,
@@ -57,6 +69,8 @@ pub(crate) enum Evidence {
     Id,
     /// The id names a message, but the position may cover other messages than in the source.
     DoubtfulId,
+    /// The order of the ids gives a position that the time rules out. The time's answer follows.
+    Contradicted,
     Time,
     /// The id names no message that the chat shows, and the position is an estimate.
     Nearby,
@@ -94,6 +108,38 @@ impl Membership<'_> {
             self.cleared_ms.map(|it| (Bookmark::Cleared, it + 1)),
         ];
         times.into_iter().flatten()
+    }
+
+    /// A dump's ids are exact, whereas its times come from several clocks.
+    pub(crate) fn window(&self, bookmark: Bookmark) -> Window {
+        let time = self.times().find(|it| it.0 == bookmark && !self.is_dumped);
+        time.map_or(Window::ANY, |(_, time_ms)| Window {
+            // A user may read an old message, and leave the newer ones unread.
+            earliest_ms: match bookmark {
+                Bookmark::Read | Bookmark::Receipt => 0,
+                Bookmark::Joined | Bookmark::Cleared => time_ms.saturating_sub(SLACK_MS),
+            },
+            latest_ms: time_ms + SLACK_MS,
+        })
+    }
+}
+
+impl Window {
+    pub(crate) const ANY: Self = Self {
+        earliest_ms: 0,
+        latest_ms: u64::MAX,
+    };
+
+    pub(crate) fn put(self, out: &mut Vec<u8>) {
+        out.put_u64(self.earliest_ms);
+        out.put_u64(self.latest_ms);
+    }
+
+    pub(crate) fn read(rest: &mut &[u8]) -> Self {
+        Self {
+            earliest_ms: rest.get_u64(),
+            latest_ms: rest.get_u64(),
+        }
     }
 }
 
@@ -252,8 +298,11 @@ impl Reader<'_> {
         let mut found = [None; Bookmark::ALL.len()];
         while let Some(mut answer) = self.records.peek_in(key) {
             let bookmark = usize::from(answer.get_u8());
-            if found[bookmark].is_none() {
-                let evidence = answer.get_u8();
+            let evidence = answer.get_u8();
+            if evidence == Evidence::Contradicted as u8 {
+                let what = "markers that are placed by their time, because it contradicts the order of the ids";
+                self.findings.warn(origin, what);
+            } else if found[bookmark].is_none() {
                 if evidence == Evidence::None as u8 {
                     Bookmark::ALL[bookmark].report_unknown(origin, self.findings);
                 } else if [Evidence::DoubtfulId as u8, Evidence::Nearby as u8].contains(&evidence) {

@@ -3,7 +3,7 @@
 //! ```text
 //! record = topic id TARGET target
 //!        | topic id (DELETE | LINK) position draft
-//!        | topic id QUERY query
+//!        | topic id QUERY window query
 //! ```
 //!
 //! An edit, a delete or a reaction moves behind the message that it names, and so gets another id.
@@ -19,7 +19,7 @@ use magpie_state::{Archived, PartitionId, Position};
 
 use crate::findings::Findings;
 use crate::history::History;
-use crate::members::Members;
+use crate::members::{Members, Window};
 use crate::places::Places;
 use crate::record::{Draft, IdKind, Link, put_id, take_id};
 use crate::rules::FLOOR;
@@ -86,10 +86,17 @@ impl References {
     }
 
     /// Requests the position of a message.
-    pub(crate) fn add_query(&mut self, topic: &str, id: &str, query: &[u8]) -> io::Result<()> {
+    pub(crate) fn add_query(
+        &mut self,
+        topic: &str,
+        id: &str,
+        window: Window,
+        query: &[u8],
+    ) -> io::Result<()> {
         self.0.push(|out| {
             put_id(out, topic, id);
             out.push(QUERY);
+            window.put(out);
             out.extend_from_slice(query);
         })
     }
@@ -131,7 +138,10 @@ impl References {
                         }
                         places.add_message(kind, &target)?;
                     }
-                    QUERY => places.ask(kind, group.target.as_ref(), record, members)?,
+                    QUERY => {
+                        let window = Window::read(&mut record);
+                        places.ask(kind, group.target.as_ref(), window, record, members)?;
+                    }
                     _ => {
                         let (position, draft) = (Position(record.get_u64()), Draft::read(record));
                         if let Some(target) = group.target.filter(Target::may_move) {
@@ -231,6 +241,10 @@ impl Group {
                     later.add_target(draft.topic, draft.id, &Target::of(position, &draft))?;
                 }
             }
+        } else if link == Link::Edit {
+            // Nothing proves that a line is from a dump.
+            let what = "edits that stay although the original is missing, because they look like a dump's; if they are not, remove \"retain\"";
+            findings.warn(origin, what);
         } else if !draft.is_amendment() {
             findings.warn(
                 origin,

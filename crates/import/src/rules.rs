@@ -34,7 +34,6 @@ pub(crate) struct Rule {
     now_ms: u64,
     /// By partition.
     series: Vec<Series>,
-    messages: u64,
     /// Whether it keeps a message that is not from a dump.
     has_own_messages: bool,
     /// Whether it lacks the option `qos0`, but keeps the QoS 0 messages of the input.
@@ -77,7 +76,6 @@ impl Rules {
             origin,
             now_ms,
             series: vec![Series::default(); partitions.into()],
-            messages: 0,
             has_own_messages: false,
             had_qos0: false,
         };
@@ -125,8 +123,7 @@ impl Rule {
     ) -> bool {
         let share = self.budget(0) / self.series.len() as u64;
         let piece_bytes_max = (share / PIECE_PARTS).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX);
-        let part_ms = self.limits.retention_s * 1000 / PIECE_PARTS;
-        let age = (self.now_ms.saturating_sub(draft.time_ms) / part_ms).min(PIECE_PARTS);
+        let age = self.age(draft);
         let overhead = MESSAGE_OVERHEAD + draft.link.map_or(0, |_| LINK_OVERHEAD);
         let mut bytes =
             (draft.topic.len() + draft.sender.len() + draft.body.len() + overhead) as u64;
@@ -144,10 +141,19 @@ impl Rule {
         let is_kept = age < PIECE_PARTS;
         if is_kept {
             series.bytes += bytes;
-            self.messages += 1;
             self.has_own_messages |= !draft.is_dumped;
         }
         is_kept
+    }
+
+    /// Whether a message is within the period.
+    pub(crate) fn keeps(&self, draft: &Draft<'_>) -> bool {
+        self.age(draft) < PIECE_PARTS
+    }
+
+    fn age(&self, draft: &Draft<'_>) -> u64 {
+        let part_ms = self.limits.retention_s * 1000 / PIECE_PARTS;
+        (self.now_ms.saturating_sub(draft.time_ms) / part_ms).min(PIECE_PARTS)
     }
 
     /// The number of the piece that has a position.
@@ -168,6 +174,7 @@ impl Rule {
     }
 
     /// Settles the budget once all messages are known, and refuses one that would drop some.
+    /// The last pass counts the report's messages, because some are still to be left out.
     pub(crate) fn settle(&mut self, findings: &Findings) -> RuleReport {
         let sizes = || self.series.iter().map(|it| it.bytes);
         let bytes_needed = sizes().max().unwrap_or(0) * self.series.len() as u64;
@@ -189,7 +196,7 @@ impl Rule {
         self.limits.bytes_max = bytes_max;
         RuleReport {
             filter: self.limits.filter.to_string(),
-            messages: self.messages,
+            messages: 0,
             bytes: sizes().sum(),
             bytes_needed,
             bytes_max,

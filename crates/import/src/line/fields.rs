@@ -97,7 +97,15 @@ impl<'a> Fields<'a> {
             let why = "it is in the future; check its unit, its zone and this machine's clock";
             (ms <= latest_ms).then_some(ms).ok_or_else(|| why.into())
         };
-        let text = self.optional(names[0], |it| past(it.timestamp_ms()?))?;
+        // Only a mute may be in the future. One that ended before 1970 stands for none.
+        let ancient_ms = (latest_ms == u64::MAX).then_some(0);
+        let text = self.optional(names[0], |it| {
+            past(
+                it.timestamp_ms()?
+                    .or(ancient_ms)
+                    .ok_or("it is before 1970")?,
+            )
+        })?;
         let checks_unit = !self.trusts_units;
         let number = self.optional(names[1], |it| match it.number(0..=u64::MAX)? {
             ms if checks_unit && UNIX_SECONDS.contains(&ms) => {
@@ -266,7 +274,8 @@ impl<'a> Value<'a> {
         self.0 == "null"
     }
 
-    fn timestamp_ms(self) -> Parsed<u64> {
+    /// Returns `None` for a time before 1970.
+    fn timestamp_ms(self) -> Parsed<Option<u64>> {
         let text = self.text()?;
         let text = &text[..text.floor_char_boundary(TIME_BYTES_MAX)];
         let respelled = || {
@@ -275,9 +284,10 @@ impl<'a> Value<'a> {
                 .replace(" -", "-")
         };
         match text.parse::<Timestamp>().or_else(|_| respelled().parse()) {
-            Ok(time) => u64::try_from(time.as_millisecond()).map_err(|_| "it is before 1970"),
-            Err(_) if text == "-infinity" => Ok(0),
-            Err(_) if text == "infinity" || is_end_of_calendar(text) => Ok(FOREVER_MS),
+            Ok(time) => Ok(u64::try_from(time.as_millisecond()).ok()),
+            Err(_) if text.ends_with(" BC") => Ok(None),
+            Err(_) if text == "-infinity" => Ok(Some(0)),
+            Err(_) if text == "infinity" || is_end_of_calendar(text) => Ok(Some(FOREVER_MS)),
             Err(_) if text.parse::<DateTime>().is_ok() => {
                 Err("it has no time zone; add Z for UTC, or an offset such as +02:00")
             }

@@ -43,6 +43,7 @@ fn links_name_the_new_ids() {
     ];
     let imported = import(&lines.map(message)).unwrap();
     assert_eq!(imported.payloads(), "first edit reply like orphan delete");
+    assert_eq!(imported.report.rules[0].messages, 6);
     let properties = |at: usize| imported.messages[at].message.properties.clone().unwrap();
     for (at, name, id) in [
         (1, "magpie-edits", "1"),
@@ -121,10 +122,26 @@ fn a_dump_keeps_the_order_of_its_ids_and_edits_without_an_original() {
     let imported = import(&lines).unwrap();
     assert_eq!(imported.payloads(), "a b c edit");
     assert_eq!(imported.messages[1].published_ms, 5);
+    assert!(imported.report.warnings[0].starts_with("edits that stay"));
     assert_eq!(
         imported.count_upto(imported.memberships("ann")[0].read()),
         2
     );
+}
+
+#[test]
+fn a_join_has_its_time_if_only_the_messages_look_like_a_dump() {
+    let join = r#""joined":"00000000000100000042","joined_at_ms":9"#;
+    let options = r#""publish":true,"qos":1,"history":"joined","receipts":false"#;
+    for (fields, hidden) in [(join.to_owned(), 1), (format!("{join},{options}"), 0)] {
+        let lines = [
+            dumped("00000000000200000042", r#""time_ms":1"#),
+            membership(&fields),
+        ];
+        let imported = import(&lines).unwrap();
+        let joined = imported.memberships("ann")[0].joined();
+        assert_eq!(imported.count_upto(joined), hidden, "{fields}");
+    }
 }
 
 #[test]

@@ -10,6 +10,7 @@ use super::{Imported, import};
 use crate::Error;
 
 const MESSAGES: u64 = 12;
+const FIVE_DAYS_MS: u64 = 5 * 86_400_000;
 
 /// The ways in which a source numbers its messages.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -19,6 +20,8 @@ enum Ids {
     /// Ascending, but some messages are a little older than their predecessors.
     Overlapping,
     Descending,
+    /// In a short chat, they often ascend by chance.
+    Random,
     Text,
     /// They have the form of our message ids.
     TwentyCharacters,
@@ -30,29 +33,43 @@ struct Source {
     ids: Ids,
     /// By number, including the deleted messages.
     times: Vec<u64>,
+    random_ids: Vec<u64>,
     deleted: BTreeSet<u64>,
     lines: Vec<Value>,
 }
 
 impl Source {
     fn new(ids: Ids, random: &mut Rng) -> Self {
+        // A brief chat is within the tolerance for overlapping transactions.
+        let is_long = ids == Ids::Overlapping || random.u8(..3) == 0;
+        let count = if is_long { MESSAGES } else { random.u64(2..=5) };
+        let step_ms = if ids == Ids::Overlapping || random.bool() {
+            60_000
+        } else {
+            2000
+        };
+        let mut random_ids = Vec::from_iter(1..=count + 1);
+        random.shuffle(&mut random_ids);
         let mut times = vec![0];
-        for number in 1..=MESSAGES {
+        for number in 1..=count {
             let overlaps = ids == Ids::Overlapping && number % 2 == 0 && random.bool();
             let before = times[times.len() - 1];
             times.push(if overlaps {
                 before - 5
             } else {
-                number * 60_000
+                number * step_ms
             });
         }
         let mut source = Self {
             ids,
             times,
-            deleted: (0..4).map(|_| random.u64(1..=MESSAGES)).collect(),
+            random_ids,
+            deleted: (0..count.div_ceil(3))
+                .map(|_| random.u64(1..=count))
+                .collect(),
             lines: Vec::new(),
         };
-        for number in 1..=MESSAGES {
+        for number in 1..=count {
             source.add_message(number, random);
         }
         random.shuffle(&mut source.lines);
@@ -92,6 +109,7 @@ impl Source {
             Ids::Ascending | Ids::Overlapping => json!(number * 10),
             Ids::Padded => json!(format!("{:06}", number * 10)),
             Ids::Descending => json!(1000 - number * 10),
+            Ids::Random => json!(self.random_ids[number as usize] * 10),
             Ids::Text => json!(format!("m{number}")),
             Ids::TwentyCharacters => json!(format!("{:012}0000abcd", number * 7 % 13)),
             Ids::Absent => Value::Null,
@@ -116,19 +134,32 @@ fn a_marker_covers_the_messages_of_the_source_or_is_reported() {
         Padded,
         Overlapping,
         Descending,
+        Random,
+        Random,
+        Random,
         Text,
         TwentyCharacters,
         Absent,
     ];
-    for (seed, ids) in (0..280).zip(all.into_iter().cycle()) {
+    for (seed, ids) in (0..600).zip(all.into_iter().cycle()) {
         let random = &mut Rng::with_seed(seed);
         let mut source = Source::new(ids, random);
         let field = random.choice(["read", "cleared", "joined"]).unwrap();
-        let (upto, has_time) = (random.u64(1..=MESSAGES), random.bool());
+        let count = source.times.len() as u64 - 1;
+        let upto = random.u64(1..=count);
+        // Only the marker's time can show that these ids do not ascend.
+        let may_ascend = ids == Random || ids == Descending && count == 2;
+        let has_time = may_ascend || random.bool();
         let mut line = json!({"type": "membership", "user": "ann", "filter": "a"});
         line[field] = source.marker(upto, random.bool());
         if has_time {
-            let time_ms = source.times[upto as usize] + u64::from(field == "joined");
+            let may_be_late = upto == count || field == "read" && matches!(ids, Ascending | Padded);
+            let delay_ms = if may_be_late && random.bool() {
+                FIVE_DAYS_MS
+            } else {
+                u64::from(field == "joined")
+            };
+            let time_ms = source.times[upto as usize] + delay_ms;
             line[format!("{field}_at_ms")] = json!(time_ms);
         }
         let case = format!("seed {seed}, {ids:?}, {line}");
@@ -154,7 +185,10 @@ fn a_marker_covers_the_messages_of_the_source_or_is_reported() {
             .warnings
             .iter()
             .any(|it| it.starts_with("markers"));
-        if must_be_exact || !is_reported {
+        if may_ascend && field == "read" && source.deleted.contains(&upto) {
+            // Unread messages from before the time of reading contradict nothing.
+            assert!(covered.is_subset(&expected), "{case}");
+        } else if must_be_exact || !is_reported {
             assert_eq!(covered, expected, "{case}");
         }
         match ids {

@@ -40,6 +40,34 @@ fn a_mute_until_the_end_of_the_calendar_is_read_in_every_zone() {
 }
 
 #[test]
+fn a_mute_until_the_start_of_the_calendar_has_ended() {
+    for time in ["0001-01-01T00:00:00Z", "0001-12-31T19:03:58-04:56:02 BC"] {
+        let imported = import(&[membership(&format!(r#""muted_until":"{time}""#))]).unwrap();
+        assert_eq!(imported.memberships("ann")[0].marker.muted_until_ms, 0);
+        let found = problems(&[message(&format!(r#""time":"{time}""#))]);
+        assert!(found[0].ends_with("before 1970"), "{found:?}");
+    }
+}
+
+#[test]
+fn a_file_that_cannot_be_read_is_refused_with_its_cause() {
+    let long = [vec![b'\n'; 700], vec![b'x'; 65 << 20]].concat();
+    for (bytes, cause) in [
+        (b"\xfd7zXZ\0".to_vec(), "with xz"),
+        (b"\x28\xb5\x2f\xfd".to_vec(), "with zstd"),
+        (b"BZh9".to_vec(), "with bzip2"),
+        (b"PK\x03\x04".to_vec(), "with zip"),
+        (b"\xff\xfe{\0".to_vec(), "UTF-16"),
+        (long, "line 701 is longer"),
+    ] {
+        let Err(Error::Input(_, error)) = import_bytes(bytes) else {
+            panic!("{cause}");
+        };
+        assert!(error.to_string().contains(cause), "{error}");
+    }
+}
+
+#[test]
 fn messages_that_are_longer_than_a_key_survive_the_merge() {
     let payloads = ["c", "a", "d", "b"].map(|it| it.repeat(100_000));
     let lines = payloads.iter().map(|it| {
@@ -115,6 +143,7 @@ fn each_bad_line_is_listed_with_its_cause() {
         ),
         ("{".into(), "on one line"),
         ("[]".into(), "one JSON object"),
+        (" row_to_json ".into(), "psql needs -qAt"),
     ];
     let found = problems(&cases.clone().map(|it| it.0));
     assert_eq!(found.len(), cases.len(), "{found:#?}");
