@@ -44,8 +44,8 @@ TIMELINE = """
 
 
 class Source(Postgres):
-    def psql(self, script: str, directory: Path | None = None) -> None:
-        output([self.programs / "psql", self.url, "-XqAt", "--set=ON_ERROR_STOP=on"], 1800, stdin=script, cwd=directory)
+    def psql(self, script: str, directory: Path | None = None) -> str:
+        return output([self.programs / "psql", self.url, "-XqAt", "--set=ON_ERROR_STOP=on"], 1800, stdin=script, cwd=directory)
 
     def generate(self, messages: int, users: int, seed: int) -> None:
         """Creates the guide's tables, and the files of their rows."""

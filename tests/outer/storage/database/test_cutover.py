@@ -1,6 +1,7 @@
 """Runs every block of docs/guides/database.md as it is printed, with PostgreSQL and three nodes."""
 
 import contextlib
+import json
 import os
 import re
 from pathlib import Path
@@ -9,8 +10,8 @@ import psycopg
 import pytest
 
 from kit.cluster import CALM, READY_WITHIN_S, Cluster
-from kit.manual import blocks
-from kit.programs import output
+from kit.manual import DOCS, blocks
+from kit.programs import output, run
 from report import Failure, wait_until
 from storage.database import library
 from storage.database.source import GUIDE, Source
@@ -34,11 +35,20 @@ AWKWARD_ROWS = r"""
     UPDATE members SET muted_until = '9999-12-31 23:59:59Z' WHERE chat_id = 1000;
 """
 # The backend has its privileges through a group. The auditor may read the tables, but a policy hides their rows.
+# The owner may create nothing in the schema.
 ROLES = """
-    CREATE ROLE writers; GRANT ALL ON messages, reactions, members TO writers; CREATE ROLE backend LOGIN IN ROLE writers;
+    CREATE ROLE owner; REVOKE CREATE ON SCHEMA public FROM PUBLIC;
+    ALTER TABLE messages OWNER TO owner; ALTER TABLE reactions OWNER TO owner; ALTER TABLE members OWNER TO owner;
+    CREATE ROLE writers; GRANT ALL ON messages, reactions, members TO writers; CREATE ROLE backend IN ROLE writers;
     CREATE ROLE auditor; GRANT SELECT ON messages, reactions, members TO auditor;
     ALTER TABLE reactions ENABLE ROW LEVEL SECURITY;
 """
+WRITES = [
+    f"SET {setting}; {statement.format(table, column)}"
+    for setting in ("ROLE backend", "session_replication_role = replica")
+    for table, column in (("messages", "body"), ("reactions", "emoji"), ("members", "left_at"))
+    for statement in ("INSERT INTO {} DEFAULT VALUES", "UPDATE {0} SET {1} = NULL", "DELETE FROM {}", "TRUNCATE {}")
+]
 
 
 class Shell:
@@ -65,8 +75,10 @@ def test_the_guide_works_as_printed_and_the_chat_library_shows_what_sql_gives(ma
         source.psql(f"{AWKWARD_ROWS} {ROLES}")
         with pytest.raises(Failure, match="row-level security"):
             source.psql(f"SET ROLE auditor;\n{export_sql}")
-        source.psql(stop_writes)
-        assert not backend_can_write(source), "the old backend can still write"
+        for block in (export_sql, stop_writes, load_ids, roll_back):
+            run([source.programs / "psql", source.url, "-X"], code=3, stdin=f"SET ROLE auditor;\n{block}")
+        source.psql(f"SET ROLE owner;\n{stop_writes}")
+        assert not accepted_writes(source), "the old backend can still write"
 
         shell = Shell(magpie, cluster, source, definitions)
         (cluster.home / "export.sql").write_text(export_sql)
@@ -90,14 +102,29 @@ def test_the_guide_works_as_printed_and_the_chat_library_shows_what_sql_gives(ma
             source.psql(load_ids, directory=cluster.home)
             shell.run(clean_up)
             print(library.compare(cluster.nodes[2], source, [0, 1 + seed % 24], lambda _: dict(source.query("SELECT new_id, id FROM magpie_ids"))))
-        source.psql(roll_back)
-        assert backend_can_write(source), "the old backend cannot write after the rollback"
+        source.psql(f"SET ROLE owner;\n{roll_back}")
+        assert accepted_writes(source) == WRITES, "the old backend cannot write after the rollback"
 
 
-def backend_can_write(source: Source) -> bool:
-    try:
-        with psycopg.connect(source.url, user="backend") as connection:
-            connection.execute("INSERT INTO messages (id) VALUES (-1)")
-    except psycopg.errors.InsufficientPrivilege:
-        return False
-    return True
+def test_a_body_that_is_not_text_stops_the_export_until_the_guide_is_followed():
+    tables, export_sql, *_ = blocks(GUIDE, "sql")
+    body = '{\n"a": 1}'
+    with Source() as source:
+        for kind, field, expected in (("json", "payload", body), ("bytea", "payload_base64", "ewoiYSI6IDF9")):
+            source.psql(f"DROP TABLE IF EXISTS messages, reactions, members; {tables.replace('body text', f'body {kind}')}")
+            source.psql(f"INSERT INTO messages (body, edited_at) VALUES ('{body}', now())")
+            with pytest.raises(Failure, match=f"textcat.{kind}"):
+                source.psql(export_sql)
+            (column,) = re.findall(rf"A body of type `{kind}`.*?\| `(.*?)`", (DOCS / GUIDE).read_text())
+            lines = source.psql(export_sql.replace("textcat(body, '') AS payload", column)).splitlines()
+            assert [json.loads(line)[field] for line in lines[1:]] == [expected] * 2
+
+
+def accepted_writes(source: Source) -> list[str]:
+    accepted = []
+    with psycopg.connect(source.url) as connection:
+        for write in WRITES:
+            with contextlib.suppress(psycopg.errors.TriggerProtocolViolated), connection.transaction(force_rollback=True):
+                connection.execute(write.encode())
+                accepted.append(write)
+    return accepted
