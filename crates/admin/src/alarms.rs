@@ -322,7 +322,7 @@ fn of_cluster(status: &Status) -> Vec<Alarm> {
         };
         alarms.push(Alarm::about_cluster(kind, Severity::Critical, text));
     }
-    alarms.extend(nodes::of_replicas(&status.under_replicated));
+    alarms.extend(nodes::of_replicas(status));
     alarms.extend(zones::of_zones(status));
     alarms
 }
@@ -387,6 +387,7 @@ mod tests {
             foreign_seeds: Vec::new(),
             secret_refusals: SecretRefusals::default(),
             under_replicated: Vec::new(),
+            missing_history: [].into(),
             zones: Vec::new(),
             log: LogStatus {
                 space: "ok".into(),
@@ -530,6 +531,13 @@ mod tests {
         let mut status = status();
         status.under_replicated = vec![0, 3];
         let expected = [(Severity::Warning, "", "Partitions 0, 3 have fewer replicas")];
+        check(&status, &Watched::default(), "", &expected);
+        status.missing_history = [("node1".into(), vec![1]), ("node2".into(), vec![3])].into();
+        let expected = [(
+            Severity::Warning,
+            "",
+            "history is still being copied to node2.",
+        )];
         check(&status, &Watched::default(), "", &expected);
     }
 

@@ -124,40 +124,36 @@ impl Archive {
 
     /// Whether this replica lacks a part of any series, apart from awaited history.
     pub fn has_holes(&self) -> bool {
-        let expected = Span {
-            above: self.awaited(),
-            ..Span::ALL
-        };
-        self.all()
-            .iter()
-            .any(|it| !it.series.view().holes(expected).is_empty())
+        self.holes().iter().any(|it| !it.is_awaited)
     }
 
-    /// The ranges that this replica lacks, apart from awaited history. They include what a snapshot has just removed from the log, before the series
-    /// have noticed it.
+    /// The ranges that this replica lacks, with the awaited ones last. They include what a snapshot
+    /// has just removed from the log, before the series have noticed it.
     pub(crate) fn holes(&self) -> Vec<Hole> {
         let awaited = self.awaited();
         let purged = Position::end_of(self.group.log_range().start.saturating_sub(1)).0;
         let mut holes = Vec::new();
         for AnySeries { spec, series } in self.all() {
             let view = series.view();
-            let expected = Span {
-                above: awaited.max(Position::end_of(spec.floor).0),
-                ..Span::ALL
-            };
+            let floor = Position::end_of(spec.floor).0;
             let skipped = Span {
                 above: view.span().upto,
                 upto: purged,
             };
-            let spans = view
-                .holes(expected)
-                .into_iter()
-                .chain(skipped.intersect(expected));
-            holes.extend(spans.map(|span| Hole {
-                series: spec.id,
-                span,
-            }));
+            for (above, upto, is_awaited) in [
+                (floor.max(awaited), u64::MAX, false),
+                (floor, awaited, true),
+            ] {
+                let expected = Span { above, upto };
+                let spans = view.holes(expected).into_iter();
+                holes.extend(spans.chain(skipped.intersect(expected)).map(|span| Hole {
+                    series: spec.id,
+                    span,
+                    is_awaited,
+                }));
+            }
         }
+        holes.sort_by_key(|it| it.is_awaited);
         holes
     }
 

@@ -19,6 +19,8 @@ pub struct Hole {
     pub series: u64,
     /// The missing positions.
     pub span: Span,
+    /// Whether a restore has left the range in its backup, so that all replicas may lack it.
+    pub is_awaited: bool,
 }
 
 /// Starts archives, and reports whether they are complete.
@@ -26,7 +28,7 @@ pub trait Archives: Send + Sync {
     /// Starts the archive of a replica. It runs until the replica stops.
     fn start(&self, group: Partition, access: RawAccess, files: StoreFiles) -> Extension;
 
-    /// The history that the local replica lacks and that is not awaited; `None` if it is not current.
+    /// The history that the local replica lacks; `None` if it is not current.
     fn holes(&self, partition: PartitionId) -> Option<Vec<Hole>>;
 
     /// Whether the local replica has a part of another replica's hole, or any file of history if that is `None`.

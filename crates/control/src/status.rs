@@ -1,6 +1,6 @@
 //! Assembles the status report for operators from all parts of the control plane.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_partitions::replica_task::Partition;
@@ -100,6 +100,7 @@ impl ControlPlane {
         });
         let control =
             control.map(|group| group_status(&self.members, String::from("control"), group));
+        let lacking = self.lacking_history();
         Status {
             cluster_id: self.node.file.cluster().map(|cluster| cluster.to_string()),
             node_id: self.node.id().to_string(),
@@ -113,7 +114,8 @@ impl ControlPlane {
             routes,
             foreign_seeds: self.seed_check.foreign_seeds(),
             secret_refusals: self.members.secret_refusals(),
-            under_replicated: self.under_replicated(),
+            under_replicated: self.under_replicated(&lacking),
+            missing_history: self.by_name(&lacking),
             zones: self.members.zone_status(&zones),
             log: LogStatus::of(&self.disk.log),
         }
@@ -134,33 +136,50 @@ impl ControlPlane {
         contents
     }
 
+    /// The replicas that lack history, in the order of their partitions.
+    fn lacking_history(&self) -> Vec<(PartitionId, NodeId)> {
+        let partitions = self.control.state(|state| {
+            let has_series = !(state.history().rules.is_empty() && state.sinks().sinks.is_empty());
+            Vec::from_iter(state.placement().keys().copied().filter(|_| has_series))
+        });
+        let replicas = partitions.into_iter().flat_map(|partition| {
+            let nodes = self.members.lacking_history(partition).into_iter();
+            nodes.map(move |node| (partition, node))
+        });
+        replicas.collect()
+    }
+
+    fn by_name(&self, replicas: &[(PartitionId, NodeId)]) -> BTreeMap<String, Vec<u16>> {
+        let mut named: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        self.control.state(|state| {
+            for (partition, node) in replicas {
+                if let Some(member) = state.members().get(node) {
+                    named
+                        .entry(member.name.clone())
+                        .or_default()
+                        .push(partition.0);
+                }
+            }
+        });
+        named
+    }
+
     /// The partitions with fewer voting replicas than the replication factor and the members allow, by their leaders' last reports. A
     /// replica on a member that is down counts; one on a removed member, or one that is still being copied, does not. Nor does one that
     /// lacks history, which it copies only after it has become a voter.
-    fn under_replicated(&self) -> Vec<u16> {
-        let groups = &self.node.groups;
-        let mut incomplete: Vec<_> = groups.partitions().into_iter().map(|it| it.0).collect();
-        incomplete.retain(|it| {
-            self.node
-                .archives
-                .holes(*it)
-                .is_some_and(|it| !it.is_empty())
-        });
+    fn under_replicated(&self, lacking: &[(PartitionId, NodeId)]) -> Vec<u16> {
         self.control.state(|state| {
             let (members, settings) = (state.members(), state.settings());
             let wanted = members.len().min(settings.replication_factor.into());
-            let has_series = !(state.history().rules.is_empty() && state.sinks().sinks.is_empty());
             let counts = |node: &NodeId, partition| {
-                members.contains_key(node)
-                    && !(has_series && self.members.lacks_history(*node, partition))
+                members.contains_key(node) && !lacking.contains(&(partition, *node))
             };
             let is_short = |partition: &PartitionId| {
                 let report = self.members.peers.report_of(group_of(*partition));
-                incomplete.contains(partition)
-                    || report.is_some_and(|report| {
-                        let voters = report.members.voters.iter();
-                        voters.filter(|node| counts(node, *partition)).count() < wanted
-                    })
+                report.is_some_and(|report| {
+                    let voters = report.members.voters.iter();
+                    voters.filter(|node| counts(node, *partition)).count() < wanted
+                })
             };
             let partitions = state.placement().keys().copied();
             partitions.filter(is_short).map(|it| it.0).collect()

@@ -5,15 +5,27 @@ use magpie_cluster::{BrokenLink, SecretMatch, Status};
 use super::{Alarm, Kind, NAMED_MAX, Severity};
 
 /// The alarm for under-replicated partitions, if there are any.
-pub(super) fn of_replicas(partitions: &[u16]) -> Option<Alarm> {
+pub(super) fn of_replicas(status: &Status) -> Option<Alarm> {
+    let partitions = &status.under_replicated[..];
     let subject = match partitions {
         [] => return None,
         [one] => format!("Partition {one} has"),
         several => format!("Partitions {} have", list(several)),
     };
+    let copying = status.missing_history.iter();
+    let copying = copying.filter(|(_, lacking)| lacking.iter().any(|it| partitions.contains(it)));
+    let names = Vec::from_iter(copying.map(|(name, _)| name.as_str()));
+    let cause = if names.is_empty() {
+        "unless replicas are still being copied".to_owned()
+    } else {
+        format!(
+            "history is still being copied to {}. If this lasts",
+            names.join(", ")
+        )
+    };
     let text = format!(
-        "{subject} fewer replicas than the cluster's members allow, so the loss of a disk may lose messages: unless replicas are still being \
-         copied, start the nodes that are down, and check their free disk space"
+        "{subject} fewer replicas than the cluster's members allow, so the loss of a disk may lose messages: {cause}, \
+         start the nodes that are down, and check their free disk space"
     );
     let alarm = Alarm::about_cluster(Kind::UnderReplicated, Severity::Warning, text);
     Some(alarm)

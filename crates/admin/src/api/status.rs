@@ -1,6 +1,7 @@
 //! `/status`: this node, and the cluster as it sees it.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use axum::Json;
@@ -89,6 +90,9 @@ pub struct Status {
     /// The partitions with fewer replicas than the replication factor and the members allow. A replica counts once it has copied its history, and while its member is down.
     #[serde(default)]
     pub under_replicated_partitions: Vec<u16>,
+    /// By node name, the partitions whose history that node is still copying.
+    #[serde(default)]
+    pub missing_history: BTreeMap<String, Vec<u16>>,
     /// Whether a replica on this node awaits history from a backup.
     #[serde(default)]
     pub awaits_history: bool,
@@ -297,6 +301,7 @@ fn of_this_node(state: &state::State) -> Result<Status, ApiError> {
         },
         foreign_seeds: status.foreign_seeds,
         under_replicated_partitions: status.under_replicated,
+        missing_history: status.missing_history,
         awaits_history: cluster.history.is_awaited(),
         missing: None,
     })

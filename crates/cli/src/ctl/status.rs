@@ -81,6 +81,10 @@ fn text(status: &Status) -> String {
         text +=
             &format!("alarm    partitions with fewer replicas than the members allow: {count}\n");
     }
+    for (name, partitions) in &status.missing_history {
+        let count = partitions.len();
+        text += &format!("history  partitions that {name} is still copying: {count}\n");
+    }
     if status.awaits_history {
         text += "alarm    history is still in a backup: run magpie ctl restore-history SOURCE\n";
     }
@@ -117,6 +121,14 @@ fn text(status: &Status) -> String {
         let to_serve = or_dash(group.tail.map(|tail| group.applied.saturating_sub(tail)));
         let mut voters: Vec<String> = group.voters.iter().map(name).collect();
         voters.sort();
+        // The status of all nodes has each group as its leader sees it.
+        let holder = if group.leading {
+            &leader
+        } else {
+            &status.node_name
+        };
+        let mut missing = status.missing_history.get(holder).into_iter().flatten();
+        let is_copying = missing.any(|it| it.to_string() == group.group);
         table.row([
             &group.group,
             &leader,
@@ -127,9 +139,10 @@ fn text(status: &Status) -> String {
             &to_serve,
             &voters.join(","),
             &match group.compared.as_ref().map(|compared| compared.equal) {
-                None => "-",
-                Some(true) => "equal",
                 Some(false) => "DIFFERS",
+                _ if is_copying => "copying",
+                Some(true) => "equal",
+                None => "-",
             },
         ]);
     }

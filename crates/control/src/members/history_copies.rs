@@ -26,6 +26,7 @@ pub(crate) fn decode(copies: &proto::HistoryCopies) -> Holes {
             above: it.above,
             upto: it.upto,
         },
+        is_awaited: it.is_awaited,
     };
     let replicas = copies.replicas.iter().filter_map(|it| {
         let partition = PartitionId(it.partition.try_into().ok()?);
@@ -44,6 +45,7 @@ impl Members {
             series: it.series,
             above: it.span.above,
             upto: it.span.upto,
+            is_awaited: it.is_awaited,
         };
         let partitions = self.node.groups.partitions().into_iter();
         let replicas = partitions.filter_map(|(partition, _)| {
@@ -58,11 +60,41 @@ impl Members {
         }
     }
 
-    /// Whether another member has yet to report a complete copy of a partition's history. A member that has never answered, or runs a release before
-    /// 0.7.0, counts as complete.
-    pub(crate) fn lacks_history(&self, node: NodeId, partition: PartitionId) -> bool {
-        let is_incomplete = |all: &Holes| all.get(&partition).is_none_or(|it| !it.is_empty());
-        self.peers.holes(node, Duration::MAX, is_incomplete) == Some(true)
+    /// The members of a partition's group that have yet to report a complete copy of its history.
+    /// Awaited history counts once one of them has it. A member that has never answered, or runs a
+    /// release before 0.7.0, counts as complete.
+    pub(crate) fn lacking_history(&self, partition: PartitionId) -> Vec<NodeId> {
+        let Some(report) = self.peers.report_of(group_of(partition)) else {
+            return Vec::new();
+        };
+        let reported = |node: NodeId| {
+            let holes = if node == self.node.id() {
+                let mut holes = self.node.archives.holes(partition)?;
+                // All nodes must judge by the same lists.
+                holes.truncate(HOLES_MAX);
+                Some(holes)
+            } else {
+                self.peers
+                    .holes(node, Duration::MAX, |all| all.get(&partition).cloned())?
+            };
+            Some((node, holes))
+        };
+        let replicas = Vec::from_iter(report.members.all().filter_map(reported));
+        let is_nowhere = |hole: &Hole| {
+            let contains = |it: &Hole| {
+                it.series == hole.series
+                    && it.span.above <= hole.span.above
+                    && hole.span.upto <= it.span.upto
+            };
+            let mut lists = replicas.iter().filter_map(|(_, holes)| holes.as_ref());
+            lists.all(|holes| holes.iter().any(contains))
+        };
+        let is_complete =
+            |holes: &Vec<Hole>| holes.iter().all(|it| it.is_awaited && is_nowhere(it));
+        let lacking = replicas
+            .iter()
+            .filter(|(_, holes)| !holes.as_ref().is_some_and(is_complete));
+        lacking.map(|(node, _)| *node).collect()
     }
 
     /// Why this node should not stop: it has history that another replica still lacks. A hole that this node cannot fill is no reason,

@@ -271,7 +271,8 @@ impl PartitionLeader {
     ) -> Option<Vec<NodeId>> {
         let archives = &self.node.archives;
         let lacks_payloads = group.lacks_payloads().await;
-        let may_have_holes = archives.holes(partition).is_none_or(|it| !it.is_empty());
+        let may_have_holes =
+            (archives.holes(partition)).is_none_or(|all| all.iter().any(|it| !it.is_awaited));
         let mut donors = if lacks_payloads || may_have_holes {
             self.control
                 .state(|state| state.members().keys().copied().collect())

@@ -7,6 +7,8 @@ mod replica_memory;
 
 pub use replica_memory::ReplicaMemory;
 
+use std::collections::BTreeMap;
+
 use magpie_state::Version;
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +39,8 @@ pub struct Status {
     pub secret_refusals: SecretRefusals,
     /// The partitions with fewer replicas than the replication factor and the members allow, in ascending order.
     pub under_replicated: Vec<u16>,
+    /// By node name, the partitions whose history that node is still copying.
+    pub missing_history: BTreeMap<String, Vec<u16>>,
     /// The members' zones, by name.
     pub zones: Vec<ZoneStatus>,
 }
