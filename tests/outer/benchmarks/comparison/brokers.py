@@ -107,6 +107,8 @@ connection_messages false
 max_queued_messages 0
 max_inflight_messages 100
 set_tcp_nodelay true
+# Mosquitto 2.0 does not start with only a listener for WebSocket.
+listener {free_ports(1)} 127.0.0.1
 listener {int(port)} 127.0.0.1
 socket_domain ipv4
 protocol {"websockets" if port.is_websocket else "mqtt"}
