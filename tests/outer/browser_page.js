@@ -32,6 +32,7 @@ async function main([url, scope, certificate, scale]) {
   context.on('response', (response) => response.status() === 403 && forbidden.push(response.url()));
 
   let page = await context.newPage();
+  let frozen;
   const network = new Network(context);
   const inside = () => page.locator('dialog[open]').or(page.locator(scope)).last();
   const commands = {
@@ -57,6 +58,16 @@ async function main([url, scope, certificate, scale]) {
     traffic: () => network.traffic.splice(0),
     sockets: () => network.urls(),
     tab: async (index) => (page = context.pages()[index] ?? (await context.newPage())),
+    // The browser never freezes a tab that Playwright shows, so the debugger stops its tasks instead.
+    freeze: async () => {
+      frozen = await context.newCDPSession(page);
+      await frozen.send('Debugger.enable');
+      const paused = new Promise((resolve) => frozen.once('Debugger.paused', resolve));
+      // This fails if the browser ends first.
+      frozen.send('Runtime.evaluate', { expression: 'debugger' }).catch(() => {});
+      await paused;
+    },
+    wake: () => frozen.send('Debugger.resume'),
     closeTab: (index) => context.pages()[index].close(),
     evaluate: (script) => page.evaluate(script),
     // As an input method does: the text is in the field, but not final.
