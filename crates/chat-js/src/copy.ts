@@ -2,6 +2,7 @@
 // which page it needs next, and has no I/O and no clock.
 
 import {
+  EDITS,
   type Entry,
   hasPayload,
   later,
@@ -125,6 +126,11 @@ export interface CopyData {
    * replaces the copy.
    */
   cleared?: string;
+  /**
+   * The row's `cleared`. The connection can learn of it after the list does, and sends cleared
+   * messages until then.
+   */
+  floor?: string;
   /** The latest time at which messages were removed for their expiry. */
   expired?: number;
   /** Only in the records of 0.5.0. The outbox now has these. */
@@ -230,8 +236,9 @@ export class Copy {
   /** The entries after an id, unless the range begins later, or may lack some of the given kind. */
   read(after: string, kind?: keyof Horizons): Part | undefined {
     const { range } = this.data;
-    if (!range || later(range.older ?? '', kind && range[kind]) > justAfter(after))
+    if (!range || later(range.older ?? '', kind && range[kind]) > justAfter(after)) {
       return undefined;
+    }
     return {
       entries: range.entries.filter((entry) => entry.id > after),
       next: null,
@@ -253,6 +260,7 @@ export class Copy {
       more,
       mutedUntil: row.muted_until_ms ?? undefined,
       time: row.joined_at_ms ?? data.time,
+      floor: row.cleared,
       publish: row.publish,
       data: row.data,
       private: row.private,
@@ -309,6 +317,7 @@ export class Copy {
 
   takeLive(entry: Entry): void {
     const { data } = this;
+    if (!this.#isAboveFloor(entry)) return;
     const isNew = entry.id > data.latest;
     // A range that is behind gets the entry from a page. Adding it now would leave a hole.
     if (data.range && data.range.cursor >= data.latest && entry.id > data.range.cursor) {
@@ -375,7 +384,7 @@ export class Copy {
   #extend(request: PageRequest, page: Page): void {
     const { data } = this;
     const { range } = data;
-    const added = page.messages.map(toEntry);
+    const added = page.messages.map(toEntry).filter(this.#isAboveFloor);
     const entries = merge(range?.entries ?? [], added);
     const removals = added.filter(isRemoval);
     this.#replaceNewest(merge(data.newest, removals));
@@ -451,7 +460,8 @@ export class Copy {
     if (this.#isCrowded && !wasCrowded) return;
     const added = page.messages
       .map(toEntry)
-      .filter((entry) => isQuiet(entry) && entry.id >= older && entry.id <= range.cursor);
+      .filter((entry) => isQuiet(entry) && entry.id >= older && entry.id <= range.cursor)
+      .filter(this.#isAboveFloor);
     data.range = {
       ...range,
       entries: merge(range.entries, added),
@@ -494,6 +504,9 @@ export class Copy {
     return this.data.isUncertain || !!this.data.lacksMessages;
   }
 
+  readonly #isAboveFloor = ({ id, properties }: Entry): boolean =>
+    (properties[EDITS] ?? id) > (this.data.floor ?? '');
+
   #isUnread(entry: Entry): boolean {
     return isVisible(entry) && entry.id > this.data.read && entry.sender !== this.user;
   }
@@ -503,7 +516,7 @@ export class Copy {
   }
 
   uncleared(entries: readonly Entry[]): Entry[] {
-    return entries.filter((entry) => entry.id > (this.data.cleared ?? ''));
+    return entries.filter((entry) => entry.id > later(this.data.cleared ?? '', this.data.floor));
   }
 
   /** Corrects the row from the range where that is possible, and bounds the range. */

@@ -58,7 +58,8 @@ export function keepNewest(excerpt: Excerpt): Excerpt {
 
 /**
  * Keeps the shown messages, and the entries that amend them. Each message keeps its latest edit,
- * however many reactions follow. Removals are dropped, because they have been applied and no page is in flight.
+ * however many reactions follow. Removals are dropped, because they have been applied and no page
+ * is in flight.
  */
 function withAmendments(shown: readonly Entry[], excerpt: Excerpt): Excerpt {
   const ids = new Set<string | undefined>(shown.map((entry) => entry.id));

@@ -57,6 +57,7 @@ export interface Row {
   scope: string;
   latest: string | null;
   read: string;
+  cleared?: string;
   unread: number;
   mentions?: number;
   more: boolean;

@@ -1,5 +1,5 @@
-// Bounds the reactions and events of a range or an excerpt. The newest ones stay: of each sender and
-// emoji the highest id counts, so the rest never shows a reaction that was taken back.
+// Bounds the reactions and events of a range or an excerpt. The newest ones stay: the highest id of
+// each sender and emoji counts, so they never show a reaction that was taken back.
 
 import { type Entry, later, type PageRequest } from './protocol.js';
 import { isEvent, isQuiet } from './timeline.js';
