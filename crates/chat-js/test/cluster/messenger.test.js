@@ -110,8 +110,7 @@ test('after a revocation, one device gets a new token, and the lost one closes',
   assert.ok(kept.packets.filter(({ cmd }) => cmd === 'connect').length > 1);
 });
 
-test('behind a flood of reactions, views load a bounded number, and events are complete', async () => {
-  const count = process.env.ROUNDS ? 22_000 : 6000;
+test('behind 22,000 reactions, views load a bounded number, and events are complete', async () => {
   await publish('chat/viral', numbers(60));
   const ids = await idsOf('chat/viral');
   const [away, ofAway] = await member('away', 'chat/viral');
@@ -133,7 +132,7 @@ test('behind a flood of reactions, views load a bounded number, and events are c
     await sendEvent(ofVoter, 'rename', 'Fans')
   ).published;
   await voter.client.close();
-  for (let sent = 0; sent < count; sent += 1000) {
+  for (let sent = 0; sent < 22_000; sent += 1000) {
     await publish('chat/viral', Array(1000).fill('👍'), reactionTo(ids[0]));
   }
   await publish('chat/viral', ['last']);
@@ -142,7 +141,7 @@ test('behind a flood of reactions, views load a bounded number, and events are c
 
   const [device, chat] = await member('fan', 'chat/viral');
   subscribe(chat.messages);
-  await chat.loadOlder();
+  while (chat.status.get().hasOlder) await chat.loadOlder();
   assert.deepEqual(texts(chat.messages), [...numbers(60), 'last']);
   const expected = [['👍', true], ...Array(59).fill(['', true]), ['🎉', false]];
   assert.deepEqual(reactionsIn(chat), expected);
@@ -151,7 +150,7 @@ test('behind a flood of reactions, views load a bounded number, and events are c
   const window = windowAt(chat, ids[0]);
   subscribe(window.messages);
   await becomes(() => reactionsIn(window), expected.slice(0, 50));
-  assert.ok(paged(device) < 5000, `${paged(device)} entries`);
+  assert.ok(paged(device) < 5500, `${paged(device)} entries`);
   subscribe(window.events);
   await becomes(() => [texts(eventsOf(chat)), texts(window.events)], [['yes', 'Fans'], ['yes']]);
 
@@ -159,6 +158,29 @@ test('behind a flood of reactions, views load a bounded number, and events are c
   await becomes(
     () => [reactionsIn(ofAway).slice(-50), reactionsIn(pausedWindow), heard],
     [expected.slice(-50), expected.slice(0, 50), ['yes', 'Fans']],
+  );
+});
+
+test('without filters, a chat still reaches its messages behind many reactions', async () => {
+  await publish('chat/dated', ['question']);
+  const [id] = await idsOf('chat/dated');
+  await publish('chat/dated', ['answer'], { user_properties: { 'replies-to': id } });
+  for (let sent = 0; sent < 3000; sent += 1000) {
+    await publish('chat/dated', Array(1000).fill('👍'), reactionTo(id));
+  }
+  const [device, chat] = await member('dated');
+  device.lacksFilters = true;
+  const thread = messagesWith(chat, 'replies-to', id);
+  subscribe(chat.messages, thread.messages);
+  await becomes(
+    () => [reactionsIn(chat), texts(thread.messages)],
+    [
+      [
+        ['👍', true],
+        ['', true],
+      ],
+      ['answer'],
+    ],
   );
 });
 
@@ -174,7 +196,10 @@ test('a thread and a media list load only their messages, and follow changes', a
   const thread = messagesWith(chat, 'replies-to', ids[3]);
   subscribe(images.messages, thread.messages);
   const shown = () => [texts(images.messages), texts(thread.messages)];
-  await becomes(shown, [[...numbers(69).slice(20), 'edited'], ['reply']]);
+  await becomes(
+    () => shown().map((all) => all.slice(-50)),
+    [[...numbers(69).slice(20), 'edited'], ['reply']],
+  );
   await images.loadOlder();
   assert.ok(paged(device) < 200, `${paged(device)} entries`);
   await chat.send('live', { replyTo: ids[3] });

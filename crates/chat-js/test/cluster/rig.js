@@ -234,6 +234,8 @@ class Device {
   cutAt = undefined;
   /** Whether the proxy answers each message with a temporary refusal. */
   isRefusing = false;
+  /** Whether it refuses the filters of pages, like a broker without data format 8. */
+  lacksFilters = false;
 
   constructor(cluster, options) {
     Object.assign(this, { cluster, options, user: options.user, store: options.store });
@@ -346,6 +348,15 @@ class Device {
           this.cut();
         } else if (from === socket && this.isRefusing && topic?.startsWith('chat/')) {
           socket.write(mqttPacket.generate({ cmd: 'puback', messageId, reasonCode: 0x83 }, V5));
+        } else if (
+          from === socket &&
+          this.lacksFilters &&
+          /"(without_quiet|property)":/.test(packet.payload)
+        ) {
+          const { request_id } = JSON.parse(packet.payload);
+          const payload = JSON.stringify({ request_id, error: 'no filters', code: 'not_enabled' });
+          socket.write(mqttPacket.generate({ cmd: 'puback', messageId }, V5));
+          socket.write(mqttPacket.generate({ cmd: 'publish', topic, payload }, V5));
         } else if (!to.destroyed) {
           to.write(bytes);
         }

@@ -105,6 +105,7 @@ class Schedule {
   views = new WeakMap();
   /** The ids that each chat object's listener has got. */
   heard = new WeakMap();
+  changes = [];
   counts = {};
   texts = 0;
 
@@ -159,6 +160,10 @@ class Schedule {
       const { key } = await to.send(content, { mentions, properties, ...options });
       this.written.push({ key, topic, user, text: content, mayBeErased: !!options?.expiresIn });
     };
+    // A change of a membership waits for a node that is down, and the schedule must not.
+    const change = (options) => {
+      this.changes.push(cluster.change(topic, user, options));
+    };
     const erase = async (request, isCovered) => {
       await cluster.call('DELETE', request);
       for (const message of this.written.filter(isCovered)) message.mayBeErased = true;
@@ -187,9 +192,9 @@ class Schedule {
       expiring: () => send(text, { expiresIn: 1 + this.below(4) }),
       large: () => send(text.padEnd(17_000), { expiresIn: this.pick([undefined, 3]) }),
       private: () => chat.setPrivate(this.pick([null, `private ${this.texts}`])),
-      data: () => cluster.change(topic, user, { data: this.pick([null, `data ${this.texts}`]) }),
-      receipts: () => cluster.change(topic, user, { receipts: false }),
-      forbid: () => cluster.change(topic, user, { publish: false }),
+      data: () => change({ data: this.pick([null, `data ${this.texts}`]) }),
+      receipts: () => change({ receipts: false }),
+      forbid: () => change({ publish: false }),
       select: () => this.openView(chat, 'selection', (one) => messagesWith(one, 'kind', 'image')),
       quote: () => {
         if (any) this.openView(chat, 'quote', (one) => quote(one, any.id));
@@ -305,6 +310,7 @@ class Schedule {
     }
     for (const device of this.devices) device.cutAt = undefined;
     await this.cluster.ready();
+    await Promise.all(this.changes);
     await this.cluster.join(TOPICS, USERS, 'all', { publish: undefined, if: 'present' });
     await Promise.all(this.devices.map((device) => device.online()));
     await eventually(() => this.check());
@@ -514,6 +520,7 @@ test(`seed ${SEED}: every device ends equal to a fresh read, and each message is
     [0, 1].map(() => cluster.device(USERS[(index + SEED) % USERS.length], { store })),
   );
   const devices = await Promise.all([...tabs, cluster.device('ann')]);
+  devices[SEED % devices.length].lacksFilters = true;
   const schedule = new Schedule(cluster, devices);
   for (let round = 0; round < ROUNDS; round++) await schedule.round();
   await schedule.checkWhatOthersSee();

@@ -24,7 +24,7 @@ export class Tab {
   #wake;
   #startTimers;
   #isKilled = false;
-  #locks = [];
+  #held = [];
 
   constructor(store) {
     const call = async (run) => {
@@ -32,18 +32,18 @@ export class Tab {
       await this.frozen;
       return this.#isKilled ? new Promise(() => {}) : result;
     };
-    const lock = (name, signal) => {
+    const untilKilled = (signal) => {
       const held = new AbortController();
-      this.#locks.push(held);
+      this.#held.push(held);
       if (signal.aborted) held.abort();
       signal.addEventListener('abort', () => held.abort());
-      return store.lock(name, held.signal);
+      return held.signal;
     };
     this.store = {
       load: (prefix) => call(() => store.load(prefix)),
       save: (records) => call(() => store.save(records)),
-      lock: (name, signal) => call(() => lock(name, signal)),
-      onClear: (listener, signal) => store.onClear(listener, signal),
+      lock: (name, signal) => call(() => store.lock(name, untilKilled(signal))),
+      onClear: (listener, signal) => store.onClear(listener, untilKilled(signal)),
     };
   }
 
@@ -76,6 +76,6 @@ export class Tab {
   /** It writes nothing more, and loses its locks. */
   kill() {
     this.#isKilled = true;
-    this.#locks.forEach((held) => held.abort());
+    this.#held.forEach((held) => held.abort());
   }
 }

@@ -1,4 +1,4 @@
-// Compares every view of a client that has caught up with that of a new client, over the same range.
+// Compares each view of a caught-up client with that of a new client, over the same range.
 
 import assert from 'node:assert/strict';
 import { eventsOf } from '../../dist/events.js';
