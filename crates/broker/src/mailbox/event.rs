@@ -14,7 +14,6 @@ use magpie_state::{PartitionId, Position, Replay, StoredSubscription};
 use tokio::sync::oneshot;
 
 use crate::chats::auth::UserMemberships;
-use crate::delivery::positions::Indexes;
 use crate::watched_filters::WatchedFilters;
 
 /// An event for the connection task.
@@ -115,7 +114,7 @@ impl fmt::Debug for AttachResult {
 }
 
 /// The log indexes that this node's tails passed after the watch began, or the reason code for SUBACK.
-pub(crate) type Watched = Result<Indexes, ReasonCode>;
+pub(crate) type Watched = Result<Arc<[(PartitionId, u64)]>, ReasonCode>;
 
 /// The result of the part of a SUBSCRIBE or UNSUBSCRIBE that runs outside the connection task.
 #[derive(Debug)]
