@@ -27,7 +27,7 @@ def import_history(magpie: Path, tmp_path: Path, *flags: object) -> Path:
 
 
 @pytest.mark.parametrize("is_state_only", [False, True])
-def test_every_node_shows_missing_copies_and_only_their_source_may_not_stop(magpie, tmp_path, is_state_only):
+def test_every_node_shows_missing_copies_and_only_their_source_may_not_stop(magpie, tmp_path, long, is_state_only):
     imported = import_history(magpie, tmp_path, "--partitions", 1)
     cluster = Cluster(magpie, 3, CALM, {"partitions": 1})
     first, *others = cluster.nodes
@@ -54,6 +54,8 @@ def test_every_node_shows_missing_copies_and_only_their_source_may_not_stop(magp
         assert short() == [[0]] * 3
         assert others[0].ctl("status").stdout.rstrip().endswith("copying")
         assert f"copied to {', '.join(copying)}." in first.ctl("alarms", code=None).stdout
+        if is_state_only and not long:
+            return
         for node, expected in zip(others, ([[0]] * 3, [[]] * 3), strict=True):
             node.stop()
             node.environment |= variables({"history.copy_rate": "64MiB"})

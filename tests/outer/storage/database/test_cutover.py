@@ -44,10 +44,10 @@ ROLES = """
     ALTER TABLE reactions ENABLE ROW LEVEL SECURITY;
 """
 WRITES = [
-    f"SET {setting}; {statement.format(table, column)}"
+    f"SET {setting}; {statement}"
     for setting in ("ROLE backend", "session_replication_role = replica")
-    for table, column in (("messages", "body"), ("reactions", "emoji"), ("members", "left_at"))
-    for statement in ("INSERT INTO {} DEFAULT VALUES", "UPDATE {0} SET {1} = NULL", "DELETE FROM {}", "TRUNCATE {}")
+    for table, row, column in (("messages", "-1", "body"), ("reactions", "-1, -1, ''", "created_at"), ("members", "-1, -1", "left_at"))
+    for statement in (f"INSERT INTO {table} VALUES ({row})", f"UPDATE {table} SET {column} = NULL", f"DELETE FROM {table}", f"TRUNCATE {table}")
 ]
 
 
@@ -77,7 +77,7 @@ def test_the_guide_works_as_printed_and_the_chat_library_shows_what_sql_gives(ma
             source.psql(f"SET ROLE auditor;\n{export_sql}")
         for block in (export_sql, stop_writes, load_ids, roll_back):
             run([source.programs / "psql", source.url, "-X"], code=3, stdin=f"SET ROLE auditor;\n{block}")
-        source.psql(f"SET ROLE owner;\n{stop_writes}")
+        source.psql(f"ALTER TABLE reactions DISABLE ROW LEVEL SECURITY; SET ROLE owner;\n{stop_writes}")
         assert not accepted_writes(source), "the old backend can still write"
 
         shell = Shell(magpie, cluster, source, definitions)
