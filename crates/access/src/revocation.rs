@@ -2,9 +2,13 @@
 //!
 //! They are not bans: a backend may add them, and a new ban would replace that of an operator.
 
-use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 
-use crate::name::check_name;
+use magpie_codec::Text;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use crate::name::{NAME_BYTES_MAX, NameError, check_name};
 use crate::{Changed, Error, Key, Snapshot, Tables};
 
 /// The maximum number of users with a revocation. At the limit, existing ones can still be renewed.
@@ -12,6 +16,8 @@ pub const REVOCATIONS_MAX: usize = 100_000;
 /// A revocation that begins further in the future was made by a wrong clock. This is well above the
 /// difference between the cluster times of two nodes.
 const AHEAD_S_MAX: u64 = 15;
+/// Begins the key of a long name. No user name contains this character.
+const DIGEST_MARK: char = '\0';
 
 /// The revocation of one user's tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +37,17 @@ impl Revocation {
         Self {
             valid_from_s,
             until_ms: valid_from_s.saturating_add(for_s).saturating_mul(1000),
+        }
+    }
+
+    /// Checks that a token can have this user name, which may be longer than other names.
+    ///
+    /// # Errors
+    /// The name is empty, or not a valid MQTT string.
+    pub fn check_user(user: &str) -> Result<(), NameError> {
+        match check_name(user) {
+            Err(NameError::TooLong) => Text::try_from(user).map(drop).map_err(NameError::from),
+            result => result,
         }
     }
 
@@ -60,6 +77,17 @@ impl Revocation {
     }
 }
 
+/// The key of a user's revocation. A digest stands for a long name, so that the table stays small.
+fn key_of(user: &str) -> Cow<'_, str> {
+    if user.len() <= NAME_BYTES_MAX {
+        return Cow::Borrowed(user);
+    }
+    let digest = Sha256::digest(user.as_bytes());
+    let digits = digest.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    let digits = digits.filter_map(|digit| char::from_digit(digit.into(), 16));
+    Cow::Owned(std::iter::once(DIGEST_MARK).chain(digits).collect())
+}
+
 impl Tables {
     pub(crate) fn revoke_tokens(
         &mut self,
@@ -67,7 +95,8 @@ impl Tables {
         new: Revocation,
         touched: &mut Vec<Key>,
     ) -> Result<Changed, Error> {
-        check_name(&user)?;
+        Revocation::check_user(&user)?;
+        let user = key_of(&user).into_owned();
         let revocations = &mut self.now.revocations;
         let known = revocations.get(&user).copied();
         if known.is_none() && revocations.len() >= REVOCATIONS_MAX {
@@ -102,7 +131,7 @@ impl Snapshot {
     /// The revocation of this user's tokens. It may have ended a moment ago.
     #[must_use]
     pub fn revocation(&self, user: &str) -> Option<Revocation> {
-        self.revocations.get(user).copied()
+        self.revocations.get(&*key_of(user)).copied()
     }
 
     /// The number of users with a revocation.
@@ -111,9 +140,11 @@ impl Snapshot {
         self.revocations.len()
     }
 
-    /// The users whose revocation is new or has changed since an older snapshot.
-    pub fn revoked_since<'a>(&'a self, older: &'a Self) -> impl Iterator<Item = &'a String> {
-        self.revocations.changed_since(&older.revocations)
+    /// The users whose revocation is new or has changed since an older snapshot. `None` stands
+    /// for a name of more than [`NAME_BYTES_MAX`] bytes, which is not stored.
+    pub fn revoked_since<'a>(&'a self, older: &'a Self) -> impl Iterator<Item = Option<&'a str>> {
+        let keys = self.revocations.changed_since(&older.revocations);
+        keys.map(|key| (!key.starts_with(DIGEST_MARK)).then_some(key.as_str()))
     }
 
     /// Whether the users, ACL rules and bans are certainly those of an older snapshot.

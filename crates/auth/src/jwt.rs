@@ -8,6 +8,7 @@ mod keys;
 mod signature;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
@@ -18,7 +19,7 @@ use magpie_access::Subject;
 use magpie_clock::Clock;
 use magpie_codec::Text;
 use serde_json::{Map, Value};
-use tracing::debug;
+use tracing::{debug, warn};
 
 use crate::identity::Decision;
 use crate::pool::Pool;
@@ -30,6 +31,9 @@ use keys::Keys;
 
 /// The enhanced authentication method that sends a token in one step. A connection can renew the token (section 4.12.1 of MQTT 5.0).
 pub const METHOD: &str = "JWT";
+
+/// An `iat` may be this far ahead of cluster time, or by the leeway if that is longer.
+const ISSUED_AHEAD_MAX: Duration = Duration::from_secs(60);
 
 /// Authenticates clients by the signature and claims of their token.
 #[derive(Debug)]
@@ -48,6 +52,7 @@ pub(crate) struct Jwt {
     subscriptions: String,
     limits: String,
     superuser: Option<String>,
+    has_warned_of_iat: AtomicBool,
 }
 
 impl Jwt {
@@ -71,6 +76,7 @@ impl Jwt {
             subscriptions: config.jwt_subscriptions_claim.clone(),
             limits: config.jwt_limits_claim.clone(),
             superuser: config.jwt_superuser_claim.clone(),
+            has_warned_of_iat: AtomicBool::new(false),
         }))
     }
 
@@ -173,11 +179,7 @@ impl Jwt {
         subject.own_rules = own_rules.map_err(|error| Fault::new(error.why, error.detail))?;
         Ok(Identity {
             expires_at: self.expiry(claims)?,
-            // Only a revocation reads it, so an invalid value is no reason to refuse the token.
-            issued_s: claims
-                .get("iat")
-                .and_then(Value::as_f64)
-                .map(|it| it as u64),
+            issued_s: self.issued_s(claims),
             by: By::Jwt,
             extras: Extras::read(
                 claims.get(&self.subscriptions),
@@ -187,6 +189,32 @@ impl Jwt {
             subject,
             mark: 0,
         })
+    }
+
+    /// The `iat`, unless it cannot be true: such a token would outlast every revocation. Only a
+    /// revocation reads the claim, so an invalid value is no reason to refuse the token.
+    fn issued_s(&self, claims: &Claims) -> Option<u64> {
+        let whole_seconds = |value: &Value| value.as_f64().map(|it| it as u64);
+        let issued_s = whole_seconds(claims.get("iat")?);
+        let expires_s = claims.get("exp").and_then(whole_seconds);
+        let now_s = self.clock.now_ms() / 1000;
+        let latest_s = now_s.saturating_add(self.leeway.max(ISSUED_AHEAD_MAX).as_secs());
+        let why = match issued_s {
+            None => "it is not a number",
+            Some(it) if it > latest_s => "it lies in the future",
+            Some(it) if expires_s.is_some_and(|expires_s| it > expires_s) => "it is after exp",
+            Some(_) => return issued_s,
+        };
+        if !self.has_warned_of_iat.swap(true, Ordering::Relaxed) {
+            warn!(
+                why,
+                iat = issued_s,
+                now_s,
+                "ignoring the iat of a token, so a revocation also refuses its user's new tokens; \
+                 the issuer must give Unix time in seconds, from a correct clock"
+            );
+        }
+        None
     }
 
     /// Checks `exp` and `nbf` against cluster time, in whole seconds.

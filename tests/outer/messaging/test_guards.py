@@ -3,7 +3,7 @@
 import dataclasses
 import time
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -65,6 +65,24 @@ def test_a_backend_key_revokes_tokens_and_spares_passwords(magpie: Path, node: N
     copy = Cluster(magpie, 1, CALM, {"partitions": 1}).with_chats()
     with copy.restored(tmp_path / "backup"), pytest.raises(packets.Closed, match="CONNACK 0x86"):
         connect(copy.nodes[0], "old", old)
+
+
+def test_neither_an_impossible_iat_nor_a_long_name_escapes_a_revocation(node: Node) -> None:
+    now_s = int(time.time())
+    refused = [{"iat": now_s * 1000}, {"iat": now_s + 3600, "exp": now_s + 7200}, {"iat": now_s + 55, "exp": now_s + 54}]
+    user, namesake = ("x" * 1024 + end for end in "ab")
+    ahead = {"sub": user, "iat": now_s + 50}
+    with ExitStack() as stack:
+        clients = [stack.enter_context(connect(node, f"iat{at}", {"sub": user, **it})) for at, it in enumerate(refused)]
+        spared = [stack.enter_context(connect(node, f"spared{at}", it)) for at, it in enumerate((ahead, issue(namesake)))]
+        assert "query" in node.api.call("DELETE", f"/users/{user}/tokens", {"for_s": 60}, 400)["error"]
+        assert node.api.call("DELETE", f"/users/{user}/tokens?for_s=60")["closed"] == len(refused)
+        assert all(it.receive(packets.DISCONNECT).code == NOT_AUTHORIZED for it in clients)
+        assert all(it.publish("news", b"still here").code == 0 for it in spared)
+    for claims in refused:
+        with pytest.raises(packets.Closed, match="CONNACK 0x86"):
+            connect(node, "again", {"sub": user, **claims})
+    assert node.log.read_text().count("ignoring the iat of a token") == 1
 
 
 def test_restrictions_apply_to_every_message_of_a_client_and_not_to_the_api(node: Node) -> None:

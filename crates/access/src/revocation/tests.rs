@@ -89,7 +89,7 @@ fn a_full_table_takes_no_further_user_but_renews_a_known_one() {
     let older = tables.snapshot();
     revoke(&mut tables, "7", NOW_MS + 1000, 60).unwrap();
     let newer = tables.snapshot();
-    assert_eq!(Vec::from_iter(newer.revoked_since(&older)), ["7"]);
+    assert_eq!(Vec::from_iter(newer.revoked_since(&older)), [Some("7")]);
     assert!(newer.has_same_permissions(&older));
 }
 

@@ -5,14 +5,14 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::{Extension, Json};
 use magpie_access::Scope::Backend;
-use magpie_access::{Change, Revocation, check_name};
+use magpie_access::{Change, Revocation};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
 use crate::audit::Details;
 use crate::error::ApiError;
-use crate::extract::{Path, Query};
+use crate::extract::{Path, Query, RawBody};
 use crate::peer_query::{self, PeerQuery};
 use crate::route::Route;
 use crate::state::{self, SharedState};
@@ -82,8 +82,14 @@ async fn revoke(
     State(state): State<SharedState>,
     Path(user): Path<String>,
     Query(params): Query<Params>,
+    body: RawBody,
 ) -> Result<(Extension<Details>, Json<RevokedTokens>), ApiError> {
-    check_name(&user).map_err(|error| ApiError::bad_request(&error).field("name"))?;
+    // An ignored `for_s` would revoke for the default duration, which cannot be shortened.
+    if !matches!(body.into_bytes().trim_ascii(), b"" | b"{}" | b"null") {
+        let what = "this request takes no body: give for_s in the query, as in ?for_s=3600";
+        return Err(ApiError::bad_request(&what));
+    }
+    Revocation::check_user(&user).map_err(|error| ApiError::bad_request(&error).field("name"))?;
     let for_s = params.for_s.unwrap_or(FOR_S_DEFAULT);
     if !(1..=FOR_S_MAX).contains(&for_s) {
         let what = "the duration must be between 1 second and 100 years";

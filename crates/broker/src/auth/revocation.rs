@@ -49,7 +49,10 @@ pub(crate) async fn run(
             .iter()
             .flat_map(|it| tables.revoked_since(it.tables()))
         {
-            close_revoked(&access, &registry, user);
+            match user {
+                Some(user) => close_revoked(&access, &registry, user),
+                None => close_revoked_of_long_names(&access, &registry),
+            }
         }
         // Users cause revocations, so these must not cost a pass over all connections.
         if !older
@@ -91,6 +94,18 @@ pub(crate) fn count_revoked(access: &Access, registry: &Registry, user: &str) ->
             !is_of_user
         });
     closed
+}
+
+/// The policy has only the digests of long names, so this takes a pass over all connections.
+fn close_revoked_of_long_names(access: &Access, registry: &Registry) {
+    let mut users = Vec::new();
+    registry.visit(|handle, _| {
+        let user = handle.identity().and_then(|it| it.subject.username.clone());
+        users.extend(user.filter(|it| it.len() > magpie_access::NAME_BYTES_MAX));
+    });
+    for user in users {
+        close_revoked(access, registry, &user);
+    }
 }
 
 fn close_revoked(access: &Access, registry: &Registry, user: &str) {
