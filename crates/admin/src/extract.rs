@@ -10,7 +10,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 
 use crate::access::Credential;
@@ -144,7 +144,8 @@ impl RawBody {
         let not_json = || ApiError::bad_request(&"the body is not valid JSON");
         let mut json = serde_json::Deserializer::from_slice(&self.bytes);
         let value = serde_path_to_error::deserialize(&mut json).map_err(|error| {
-            match error.inner().is_data() {
+            // The parser reports a syntax error for a value of the wrong type in place of an enum.
+            match error.inner().is_data() || is_well_formed(&self.bytes) {
                 true => invalid_field("the body", &error),
                 false => not_json(),
             }
@@ -152,6 +153,10 @@ impl RawBody {
         json.end().map_err(|_| not_json())?;
         Ok(value)
     }
+}
+
+fn is_well_formed(json: &[u8]) -> bool {
+    std::str::from_utf8(json).is_ok_and(|it| serde_json::from_str::<IgnoredAny>(it).is_ok())
 }
 
 /// Deserializes a field in which `null` differs from its absence. The field needs `default`.
@@ -177,13 +182,34 @@ pub(crate) type JsonError = serde_path_to_error::Error<serde_json::Error>;
 /// Says which field of `subject` is wrong, without its value.
 pub(crate) fn invalid_field(subject: &str, error: &JsonError) -> ApiError {
     let field = field_of(error);
-    let problem = match (quoted_field(&error.inner().to_string()), &field) {
+    let text = error.inner().to_string();
+    let problem = match (quoted_field(&text), &field) {
         (Some((problem, name)), _) => format!("has {problem} field {name:?}"),
-        (None, Some(name)) => format!("has an invalid value in field {name:?}"),
+        (None, Some(name)) => match expectation(&text) {
+            Some(expected) => {
+                format!("has an invalid value in field {name:?}: expected {expected}")
+            }
+            None => format!("has an invalid value in field {name:?}"),
+        },
         (None, None) => "is not a JSON object".to_owned(),
     };
     ApiError::bad_request(&format!("{subject} {problem}; see /api/v1/openapi.json"))
         .field_if_known(field)
+}
+
+/// The end of a message of serde such as "invalid type: map, expected a string", unless it names a
+/// type of Rust.
+fn expectation(text: &str) -> Option<&str> {
+    // These messages quote the value before the expectation. Any other might end with the value.
+    if !text.starts_with("invalid type: ") && !text.starts_with("unknown variant ") {
+        return None;
+    }
+    let (_, expected) = text.rsplit_once(", expected ")?;
+    let expected = expected.split(" at line ").next()?;
+    let is_plain = ["a ", "`", "one of "]
+        .iter()
+        .any(|it| expected.starts_with(it));
+    is_plain.then_some(expected)
 }
 
 /// The name of a field that is unknown, missing or given twice; else the path to the invalid value, as in `users[3]`.
@@ -228,6 +254,7 @@ mod tests {
             (r#"{"numbers": "missing field `secret`"}"#, Some("numbers")),
             (r#"{"numbers": [], "numbers": []}"#, Some("numbers")),
             (r#"{"numbres": "secret"}"#, Some("numbres")),
+            (r#"{"numbers": "a, expected a secret"}"#, Some("numbers")),
             ("{}", Some("numbers")),
             (r#""a: secret""#, None),
             (r#"{"numbers": []} secret"#, None),

@@ -57,6 +57,17 @@ impl Claim {
         )
     }
 
+    /// Whether a message is a well-formed delete, before or after its verification.
+    #[cold]
+    pub(crate) fn is_delete(cluster: &Cluster, outgoing: &Outgoing) -> bool {
+        let amendment = if matches!(outgoing.purpose, Purpose::Amends(_)) {
+            outgoing.message.amendment()
+        } else {
+            Self::of(cluster, outgoing).and_then(|it| Some(it.ok()?.amendment))
+        };
+        amendment.is_some_and(|it| it.kind == AmendmentKind::Delete)
+    }
+
     /// Whether a message is a delete that carries nothing else, apart from a short idempotency key.
     #[cold]
     pub(crate) fn is_bare_delete(cluster: &Cluster, outgoing: &Outgoing) -> bool {
@@ -74,10 +85,6 @@ impl Claim {
             }),
             _ => false,
         };
-        let is_delete = || {
-            matches!(outgoing.purpose, Purpose::Amends(_))
-                || Self::of(cluster, outgoing).is_some_and(|it| it.is_ok())
-        };
         is_bare
             && !outgoing.retain
             && message.payload.is_empty()
@@ -85,7 +92,7 @@ impl Claim {
             && properties.content_type.is_none()
             && properties.response_topic.is_none()
             && properties.correlation_data.is_none()
-            && is_delete()
+            && Self::is_delete(cluster, outgoing)
     }
 
     #[cold]

@@ -81,13 +81,19 @@ impl Publishing<'_> {
         {
             return true;
         }
+        let why = if Claim::is_delete(&self.node.cluster, outgoing)
+            && self.permissions.may_retract(access, topic, outgoing.qos)
+        {
+            "a member who may not publish can only send a delete without a payload, RETAIN or \
+             further properties, except for a magpie-key of up to 64 bytes"
+        } else {
+            "no ACL rule or membership allows it"
+        };
         self.audit("no rule allows it", outgoing);
         self.node.metrics.publishes_denied.increment(1);
         if let Some(ticket) = outgoing.ticket {
             let answer = match self.session.version() {
-                ProtocolVersion::V5 => Cause::Forbidden
-                    .because("no ACL rule or membership allows it")
-                    .answer(),
+                ProtocolVersion::V5 => Cause::Forbidden.because(why).answer(),
                 // These versions have no negative acknowledgement [MQTT-3.3.5-2 v3.1.1], so the message is acknowledged and dropped.
                 ProtocolVersion::V3_1 | ProtocolVersion::V3_1_1 => {
                     Answer::Published(Ok(ReasonCode::Success))

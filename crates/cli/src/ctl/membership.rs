@@ -131,15 +131,21 @@ impl MembershipArgs {
                     data: (data.is_some() || *no_data).then(|| data.clone()),
                     condition: serde_json::from_value(condition.as_deref().into())?,
                 };
-                let verbs = match options.condition {
+                let group = escape(filter);
+                let outcomes = match options.condition {
                     Some(Condition::Present) => [
-                        "now has these options in",
-                        "already had these options, or is no member, in",
+                        format!("now has these options in {group}"),
+                        format!(
+                            "is not a member of {group}, or already has these options; nothing has changed"
+                        ),
                     ],
-                    _ => ["is now a member of", "was already a member of"],
+                    _ => [
+                        format!("is now a member of {group}"),
+                        format!("was already a member of {group}"),
+                    ],
                 };
                 let response = node.add_membership(user, filter, &options).send()?;
-                print(response, json, [user, filter], verbs)
+                print(response, json, user, outcomes)
             }
             Command::Private {
                 user, topic, text, ..
@@ -178,12 +184,9 @@ impl MembershipArgs {
                 let Some(response) = node.remove_membership(user, filter).send_if_found()? else {
                     bail!("the node is of an older version, which has no memberships; upgrade it");
                 };
-                print(
-                    response,
-                    json,
-                    [user, filter],
-                    ["is no longer a member of", "was not a member of"],
-                )
+                let outcomes = ["is no longer", "was not"]
+                    .map(|verb| format!("{verb} a member of {}", escape(filter)));
+                print(response, json, user, outcomes)
             }
             Command::List {
                 user,
@@ -246,20 +249,20 @@ pub(super) fn table(memberships: &[Membership]) -> Table {
 fn print(
     response: Answer<MembershipReport>,
     json: bool,
-    [user, filter]: [&str; 2],
-    [changed, unchanged]: [&str; 2],
+    user: &str,
+    [changed, unchanged]: [String; 2],
 ) -> anyhow::Result<()> {
     if json {
         println!("{response}");
         return Ok(());
     }
     let report = response.parse()?;
-    let verb = if report.changed > 0 {
+    let outcome = if report.changed > 0 {
         changed
     } else {
         unchanged
     };
-    println!("{} {verb} {}", escape(user), escape(filter));
+    println!("{} {outcome}", escape(user));
     if let Some(warning) = report.warning {
         eprintln!("magpie: warning: {}", escape(&warning));
     }

@@ -43,6 +43,14 @@ def test_conditions_in_bulk_and_in_ctl(cluster: Cluster) -> None:
         assert membership(cluster, "jon", "publish", "qos", "data", "private") == [expected], arguments
 
 
+def test_errors_say_what_is_wrong_with_a_condition_or_a_text(cluster: Cluster) -> None:
+    node = cluster.nodes[0]
+    for body, hint in (({"if": True}, 'field "if"'), ({"if": "exists"}, "expected `absent` or `present`"), ({"data": {}}, "expected a string")):
+        assert hint in node.api.call("PUT", path("users", "zoe", "memberships", "chat/m"), body, 400)["error"]
+    done = node.ctl("membership", "add", "zoe", "chat/m", "--if", "present", "--no-publish")
+    assert done.stdout.startswith("zoe is not a member of chat/m, or already has these options")
+
+
 def test_texts_are_limited_and_those_of_a_connection_apply_in_order(cluster: Cluster) -> None:
     api, chat, longest = cluster.nodes[0].api, "chat/limits", "é" * 256
     api.join([("max", chat)], data=longest)
