@@ -78,14 +78,22 @@ def token() -> Json:
     user, client = me(), str(given("client"))
     if not re.fullmatch(user + "-[0-9a-f]{16}", client):
         client = f"{user}-{secrets.token_hex(8)}"
+    with db():
+        db().execute(
+            "INSERT OR REPLACE INTO clients SELECT ?, name, (SELECT id FROM logins WHERE id = ?) FROM users WHERE name = ?",
+            [client, session["login"], user],
+        )
+        oldest = "SELECT id FROM clients WHERE user = ? ORDER BY rowid DESC LIMIT -1 OFFSET ?"
+        db().execute(f"DELETE FROM clients WHERE id IN ({oldest})", [user, limits.CLIENTS_MAX])
     return {"user": user, "client": client, "token": broker.token(user, client, issued_s)}
 
 
 @routes.post("/api/logout")
 def log_out() -> Json:
-    """The login's push addresses end with it."""
+    """The login's push addresses, tokens and sessions end with it."""
     with db():
-        db().execute("DELETE FROM logins WHERE id = ?", [session.get("login")])
+        for login in db().execute("DELETE FROM logins WHERE id = ? RETURNING user", [session.get("login")]).fetchall():
+            jobs.add(db(), jobs.log_out, login["user"])
     session.clear()
     return {}
 
@@ -96,7 +104,7 @@ def log_out_others() -> Json:
     user = me()
     with db():
         db().execute("DELETE FROM logins WHERE user = ? AND id != ?", [user, session["login"]])
-        jobs.add(db(), jobs.revoke_tokens, user)
+        jobs.add(db(), jobs.log_out, user)
     return {}
 
 
@@ -110,7 +118,7 @@ def delete_my_account() -> Json:
 
 
 def delete_account(database: sqlite3.Connection, user: str) -> None:
-    """The user's logins, push addresses and blocks are deleted with the user's row. The caller commits."""
+    """The user's logins, client ids, push addresses and blocks are deleted with the user's row. The caller commits."""
     database.execute("DELETE FROM users WHERE name = ?", [user])
     database.execute("INSERT OR IGNORE INTO deleted_users VALUES (?)", [user])
     database.execute("DELETE FROM notifications WHERE sender = ?", [user])

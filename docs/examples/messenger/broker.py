@@ -40,12 +40,22 @@ def token(user: str, client: str, issued_s: int) -> str:
 
 def chats_of(user: str) -> dict[str, Json]:
     """The user's memberships by the id of their chat. The broker has the only record of them."""
+    found = memberships(f"/users/{user}/memberships?limit=1000")
+    return {one["filter"].removeprefix("chat/"): one for one in found if one["filter"].startswith("chat/")}
+
+
+def members_of(topic: str) -> set[str]:
+    return {one["user"] for one in memberships(f"/memberships?limit=1000&filter={quote(topic, safe='')}")}
+
+
+def memberships(path: str) -> list[Json]:
+    """Reads all pages of a list."""
     found, after = [], ""
     while after is not None:
-        page = call("GET", f"/users/{user}/memberships?limit=1000" + (after and f"&after={quote(after, safe='')}"))
+        page = call("GET", path + (after and f"&after={quote(after, safe='')}"))
         found += page["memberships"]
         after = page["next"]
-    return {one["filter"].removeprefix("chat/"): one for one in found if one["filter"].startswith("chat/")}
+    return found
 
 
 def message(topic: str, message_id: str) -> Json | None:

@@ -8,6 +8,7 @@ may run the jobs, or an older state could overwrite a newer one.
 import contextlib
 import json
 import logging
+import math
 import secrets
 import time
 from collections.abc import Callable
@@ -15,22 +16,55 @@ from sqlite3 import Connection
 
 import broker
 import database
+import notifications
 import permissions
 
 RETRY_S = 10
+# These statuses say that the request itself is wrong. Others, as for an unknown API key, end when the operator corrects the broker.
+FINAL_STATUSES = (400, 404, 413)
 
 log = logging.getLogger(__name__)
 
 
-def revoke_tokens(_db: Connection, user: str) -> None:
+def revoke_tokens(user: str) -> None:
     """Disconnects the user's devices. The revocation outlasts their tokens, even if the clocks differ."""
     broker.call("DELETE", f"/users/{user}/tokens?for_s={2 * broker.TOKEN_S}")
 
 
+def log_out(db: Connection, user: str) -> None:
+    """Deletes the sessions of ended logins, which count towards the user's limit. The tokens go first, or a device could begin a new session."""
+    clients = db.execute("SELECT id FROM clients WHERE user = ? AND login IS NULL", [user]).fetchall()
+    revoke_tokens(user)
+    for client in clients:
+        try:
+            broker.call("DELETE", f"/sessions/{client['id']}")
+        except broker.Refused as refusal:
+            if refusal.status != 404:
+                raise
+        with db:
+            db.execute("DELETE FROM clients WHERE id = ? AND login IS NULL", [client["id"]])
+
+
 def erase_user(db: Connection, user: str) -> None:
-    """The tokens go first, because an erasure does not cover later messages."""
-    revoke_tokens(db, user)
+    """The tokens go first, because an erasure does not cover later messages. The next job holds the user's chats, which the broker will forget."""
+    revoke_tokens(user)
+    topics = [f"chat/{chat}" for chat in broker.chats_of(user)]
+    with db:
+        add(db, finish_erasure, user, *topics)
+
+
+def finish_erasure(db: Connection, user: str, *topics: str) -> None:
+    """The broker withdraws nothing for an erased user. The notifications follow the erasure, so that their badges omit the user's messages."""
     broker.call("DELETE", f"/users/{user}/data?messages=true")
+    sent = db.execute("SELECT DISTINCT user, topic, message FROM sent JOIN push_addresses USING (address) WHERE sender = ?", [user]).fetchall()
+    # The user may have left a chat after writing in it.
+    members = {member for topic in {*topics, *(one["topic"] for one in sent)} for member in broker.members_of(topic)}
+    with db:
+        for one in sent:
+            notifications.withdraw(db, one["user"], one["topic"], one["message"])
+        for member in members:
+            notifications.add(db, member, "badge", {})
+        db.execute("DELETE FROM sent WHERE sender = ?", [user])
 
 
 def update_membership(db: Connection, user: str, chat: str) -> None:
@@ -63,7 +97,7 @@ def delete_message(_db: Connection, chat: str, message_id: str) -> None:
 
 
 Job = Callable[..., None]
-JOBS: dict[str, Job] = {job.__name__: job for job in (revoke_tokens, erase_user, update_membership, finish_join, apply_block, delete_message)}
+JOBS: dict[str, Job] = {job.__name__: job for job in (log_out, erase_user, finish_erasure, update_membership, finish_join, apply_block, delete_message)}
 
 
 def add(db: Connection, job: Job, *arguments: str, due: float = 0) -> None:
@@ -84,13 +118,17 @@ def run() -> None:
 
 
 def run_due(db: Connection) -> None:
-    for job in db.execute("SELECT * FROM jobs WHERE due <= ? ORDER BY number", [time.time()]).fetchall():
+    """Runs each job once, including those that are added meanwhile."""
+    number = 0
+    while job := db.execute("SELECT * FROM jobs WHERE number > ? AND due <= ? ORDER BY number LIMIT 1", [number, time.time()]).fetchone():
+        number = job["number"]
         try:
             JOBS[job["name"]](db, *json.loads(job["arguments"]))
         except (broker.Refused, TimeoutError) as error:
-            log.error("%s will be retried: %s", job["name"], error)
+            is_final = isinstance(error, broker.Refused) and error.status in FINAL_STATUSES
+            log.error("%s %s: %s", job["name"], "has failed, and waits for `moderate.py retry`" if is_final else "will be retried", error)
             with db:
-                db.execute("UPDATE jobs SET due = ? WHERE number = ?", [time.time() + RETRY_S, job["number"]])
+                db.execute("UPDATE jobs SET due = ?, error = ? WHERE number = ?", [math.inf if is_final else time.time() + RETRY_S, str(error), number])
         else:
             with db:
-                db.execute("DELETE FROM jobs WHERE number = ?", [job["number"]])
+                db.execute("DELETE FROM jobs WHERE number = ?", [number])

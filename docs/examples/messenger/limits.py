@@ -10,6 +10,7 @@ from flask import abort, request
 
 PHONES_MAX = 10
 LOGINS_MAX = 20
+CLIENTS_MAX = 100
 BLOCKS_MAX = 1000
 # The chats of a user to which one other user has added them. Without this limit, a stranger could
 # fill that user's chat list.

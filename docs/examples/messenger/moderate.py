@@ -11,12 +11,13 @@ import jobs
 import permissions
 
 COMMANDS = {
-    "reports": ("list the open reports", []),
+    "reports": ("list the open reports, and the jobs that have failed", []),
     "dismiss": ("close a report", ["number"]),
     "delete": ("delete the message of a report, and close its reports", ["number"]),
     "silence": ("stop a user from writing in a chat", ["user", "chat"]),
     "unsilence": ("let a user write in a chat again", ["user", "chat"]),
     "expel": ("delete an account with its messages", ["user"]),
+    "retry": ("run the jobs that have failed again", []),
 }
 
 
@@ -43,7 +44,11 @@ def execute(db: Connection, given: argparse.Namespace) -> None:
         case "reports":
             # A printed dictionary has its control characters escaped, so a text cannot steer the terminal.
             for report in db.execute("SELECT * FROM reports ORDER BY number"):
-                print(dict(report))
+                print({**report, "has_all_versions": bool(report["has_all_versions"])})
+            for job in db.execute("SELECT name AS failed_job, arguments, error FROM jobs WHERE error IS NOT NULL ORDER BY number"):
+                print(dict(job))
+        case "retry":
+            db.execute("UPDATE jobs SET due = 0 WHERE error IS NOT NULL")
         case "dismiss" | "delete":
             report = db.execute("DELETE FROM reports WHERE number = ? RETURNING *", [given.number]).fetchone()
             if not report:

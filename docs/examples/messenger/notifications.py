@@ -21,6 +21,8 @@ from broker import Json
 # Your push service, such as FCM or APNs. Without it, notifications are printed.
 PUSH_URL = os.environ.get("PUSH_URL")
 KEEP_S = 86_400
+# A notification can be withdrawn for this long after it was sent.
+SENT_KEEP_S = 30 * 86_400
 RETRY_S_MAX = 600
 # `POST /unread` takes up to 1,000 users.
 SENDING_MAX = 1000
@@ -36,6 +38,11 @@ def add(db: Connection, user: str, subject: str, content: Json, sender: str | No
         AND NOT EXISTS (SELECT 1 FROM notifications WHERE address = phone.address AND subject = :subject AND message > :message)""",
         {"user": user, "subject": subject, "message": content.get("id"), "sender": sender, "content": json.dumps(content), "due": time.time() + delay_s},
     )
+
+
+def withdraw(db: Connection, user: str, topic: str, message_id: str) -> None:
+    """The app removes the chat's notification if that still shows this message. The caller commits."""
+    add(db, user, message_id, {"collapse_id": topic, "withdraws": message_id})
 
 
 def notify(notification: Json) -> int:
@@ -72,7 +79,8 @@ class Courier:
 
     def send_due(self) -> None:
         rows = self.db.execute(
-            """SELECT min(number) AS number, address, content, user, badge, failures FROM notifications JOIN push_addresses USING (address)
+            """SELECT min(number) AS number, address, subject, message, sender, content, user, badge, failures
+            FROM notifications JOIN push_addresses USING (address)
             WHERE max(due, retry_at) <= ? AND address NOT IN (SELECT value FROM json_each(?)) GROUP BY address ORDER BY number LIMIT ?""",
             [time.time(), json.dumps(list(self.sending)), SENDING_MAX - len(self.sending)],
         ).fetchall()
@@ -80,6 +88,10 @@ class Courier:
             return
         # The count is taken now, so a notification that has waited does not bring an old number.
         counts = broker.call("POST", "/unread", {"users": list({row["user"] for row in rows})})["users"]
+        # A notification is noted before it is sent. One whose sender was deleted meanwhile has left the queue, and is skipped.
+        note = "INSERT OR REPLACE INTO sent SELECT address, subject, sender, message, ? FROM notifications WHERE number = ?"
+        with self.db:
+            rows = [row for row in rows if not row["sender"] or self.db.execute(note, [time.time(), row["number"]]).rowcount]
         for row in rows:
             content, badge = json.loads(row["content"]), counts[row["user"]]["unread"]
             if content or badge != row["badge"]:
@@ -100,6 +112,9 @@ class Courier:
             else:
                 self.db.execute("UPDATE push_addresses SET badge = ?, failures = 0 WHERE address = ?", [badge if status == 200 else None, address])
                 self.db.execute("DELETE FROM notifications WHERE number = ?", [row["number"]])
+            if status == 200 and row["sender"]:
+                replaced = "DELETE FROM sent WHERE address = ? AND topic = ? AND sender = ? AND message != ?"
+                self.db.execute(replaced, [address, row["subject"], row["sender"], row["message"]])
 
     def prune(self) -> None:
         now = time.time()
@@ -108,6 +123,7 @@ class Courier:
             with self.db:
                 self.db.execute("DELETE FROM notifications WHERE due < ?", [now - KEEP_S])
                 self.db.execute("DELETE FROM withdrawn WHERE time < ?", [now - KEEP_S])
+                self.db.execute("DELETE FROM sent WHERE time < ?", [now - SENT_KEEP_S])
 
 
 def run() -> None:

@@ -53,15 +53,15 @@ def announce(db: Connection, event: Json) -> None:
             # A phone shows only the newest notification of each collapse id, so a repeated one does no harm.
             content = {"collapse_id": topic, "id": message_id, "title": group["name"] if group else name, "body": f"{name}: {text}"}
             notifications.add(db, user, topic, content, sender)
-        # The two kinds of events have different topics, so a withdrawal can overtake its push event.
-        db.execute("DELETE FROM notifications WHERE message IN (SELECT message FROM withdrawn)")
+        # The two kinds of events have different topics, so a withdrawal can overtake its push event. So can the deletion of an account.
+        db.execute("DELETE FROM notifications WHERE message IN (SELECT message FROM withdrawn) OR sender IN (SELECT name FROM deleted_users)")
 
 
 def choose(db: Connection, event: Json, user: str) -> tuple[str, str | None, str] | None:
     """Returns the id, the sender and the preview of the event's newest message that the user wants to hear of."""
-    if not has_blocked(db, user, event["sender"]):
+    if is_wanted(db, user, event["sender"]):
         return event["id"], event["sender"], event.get("payload", NO_PREVIEW) + ("…" if event.get("truncated") else "")
-    friends = [(message_id, sender) for sender, message_id in event.get("senders", {}).items() if sender != user and not has_blocked(db, user, sender)]
+    friends = [(message_id, sender) for sender, message_id in event.get("senders", {}).items() if sender != user and is_wanted(db, user, sender)]
     # The event does not name every sender, so a friend may be among the others.
     if not friends and event.get("more_senders"):
         friends = [(event["id"], None)]
@@ -70,6 +70,10 @@ def choose(db: Connection, event: Json, user: str) -> tuple[str, str | None, str
         friends = [(message_id, sender) for message_id, sender in friends if sender and mentions(event["topic"], message_id, user)]
     # The event has only the text of its newest message.
     return (*max(friends), NO_PREVIEW) if friends else None
+
+
+def is_wanted(db: Connection, user: str, sender: str | None) -> bool:
+    return not has_blocked(db, user, sender) and not db.execute("SELECT 1 FROM deleted_users WHERE name = ?", [sender]).fetchone()
 
 
 def has_muted(user: str, topic: str) -> bool:
@@ -83,12 +87,12 @@ def mentions(topic: str, message_id: str, user: str) -> bool:
 
 
 def withdraw(db: Connection, event: Json) -> None:
-    """A message was deleted after its push event. The app removes the notification if it still shows that message."""
+    """A message was deleted after its push event."""
     with db:
         db.execute("INSERT OR IGNORE INTO withdrawn VALUES (?, ?)", [event["id"], time.time()])
         db.execute("DELETE FROM notifications WHERE message = ?", [event["id"]])
         for user in event["users"]:
-            notifications.add(db, user, event["id"], {"collapse_id": event["topic"], "withdraws": event["id"]})
+            notifications.withdraw(db, user, event["topic"], event["id"])
 
 
 if __name__ == "__main__":

@@ -203,6 +203,22 @@ def test_a_job_that_fails_is_retried_and_delays_no_other(example: Example, broke
             assert [broker.times("DELETE", f"/users/{name}/tokens") for name in ("anna", "ben")] == expected
 
 
+def test_a_job_that_is_refused_for_good_waits_for_the_moderator(example: Example, broker: Broker, capsys: pytest.CaptureFixture[str]) -> None:
+    with example.db() as db:
+        example.jobs.add(db, example.jobs.delete_message, "1", "2")
+    broker.asked.clear()
+    broker.failures = [("POST", "/publish", 404, {"error": "name the original"})]
+    with patch.object(example.jobs, "RETRY_S", 0):
+        example.run_jobs()
+        example.run_jobs()
+    assert broker.times("POST", "/publish") == 1
+    example.moderate.main(["reports"])
+    assert "name the original" in capsys.readouterr().out
+    example.moderate.main(["retry"])
+    example.run_jobs()
+    assert broker.times("POST", "/publish") == 2 and not example.rows("SELECT * FROM jobs WHERE error IS NOT NULL")
+
+
 def test_sign_ups_and_logins_are_limited_by_network(example: Example) -> None:
     """The first two addresses are in one network. The third gets the name that the second was refused."""
     for rate, path in (("SIGN_UPS", "/api/users"), ("PASSWORDS", "/api/login")):

@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import json
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -10,8 +11,10 @@ from unittest.mock import patch
 
 import pytest
 
+import packets
 from kit.api import Api, path
 from kit.messenger_page import PASSWORD
+from kit.mqtt.blocking import Client
 from messaging.messenger.modules import Example, Login
 from messaging.messenger.phones import PushService
 from messaging.messenger.service import Person, Service
@@ -198,6 +201,16 @@ def test_a_block_closes_the_chat_of_a_join_whose_process_has_died(group: Group, 
     assert group.may_publish(topic) == {friend: False, troll: False}
 
 
+def test_only_a_silenced_member_is_shown_which_delete_would_pass(service: Service, group: Group, example: Example) -> None:
+    deletes = packets.user_property("magpie-deletes", group.event(group.troll)["id"])
+    example.moderate.main(["silence", group.troll, group.chat])
+    example.run_jobs()
+    for user, properties, has_hint in ((group.troll, deletes, True), (group.troll, b"", False), ("stranger", deletes, False)):
+        with contextlib.closing(Client(service.cluster.nodes[0].mqtt, user, username=user, password=service.token(user, user))) as client:
+            answer = client.publish(group.topic, b"text", properties)
+            assert (answer.code, "a delete without a payload" in answer.reason()) == (0x87, has_hint), answer
+
+
 def test_a_report_needs_a_member_and_keeps_the_edits_of_a_deleted_message(group: Group, example: Example, capsys: pytest.CaptureFixture[str]) -> None:
     route = f"/api/chats/{group.chat}/reports"
     message = group.event(group.troll)["id"]
@@ -210,6 +223,68 @@ def test_a_report_needs_a_member_and_keeps_the_edits_of_a_deleted_message(group:
     example.moderate.main(["reports"])
     printed = capsys.readouterr().out
     assert '["hi", "rude ' in printed and group.troll in printed and "\x1b" not in printed, printed
+
+
+def test_a_report_of_an_edit_keeps_that_version_and_deletes_the_original(group: Group, example: Example) -> None:
+    original = group.event(group.troll)["id"]
+    edits = [group.api.publish(group.topic, str(number), sender=group.troll, edits=original) for number in range(12)]
+
+    def report(message: str) -> tuple[int, list[str], bool]:
+        group.logins[group.reader]("POST", f"/api/chats/{group.chat}/reports", 200, message=message, reason="rude")
+        [(number, texts, has_all)] = example.rows(f"SELECT number, texts, has_all_versions FROM reports WHERE chat = '{group.chat}'")
+        return number, json.loads(texts), has_all
+
+    assert report(original)[1:] == (["hi", *map(str, range(12))], True)
+    with patch.object(example.reports, "VERSIONS_PER_END", 2):
+        number, *kept = report(edits[5])
+    assert kept == [["hi", "0", "5", "10", "11"], False]
+    example.moderate.main(["delete", str(number)])
+    example.run_jobs()
+    assert not any(one.get("payload") for one in group.api.messages(group.topic)["messages"])
+
+
+def test_expelling_withdraws_notifications_and_corrects_badges(group: Group, example: Example, push: PushService) -> None:
+    reader, friend, troll = group.names
+    group.logins[troll]("PUT", "/api/push", 200, address=troll)
+    pushed, late = group.event(friend), group.event(friend)
+    assert group.shown(("push", pushed)) == [f"{friend}: hi"]
+    # The other phone has a badge, but no notification.
+    with patch.object(example.phones, "RECOUNT_AFTER_S", 0):
+        group.logins[troll]("POST", "/api/badge", 200)
+    example.deliver()
+
+    def badges() -> list[int]:
+        return [[one["badge"] for one in push.shown if one["to"] == name][-1] for name in (reader, troll)]
+
+    assert badges() == [2, 2]
+    group.logins[friend]("DELETE", f"/api/chats/{group.chat}/members/me", 200)
+    example.moderate.main(["expel", friend])
+    example.run_jobs()
+    assert group.shown(("push", late)) == [pushed["id"]]
+    assert badges() == [0, 0]
+
+
+def test_a_logout_ends_the_token_and_the_session_of_its_devices(service: Service, example: Example, api: Api) -> None:
+    laptop, phone = (example.log_in("leaver") for _ in range(2))
+    accesses = [device("POST", "/api/token", 200) for device in (laptop, phone)]
+
+    def connect(access: dict[str, str]) -> None:
+        Client(service.cluster.nodes[0].mqtt, access["client"], username="leaver", password=access["token"], version=4, clean=False).close()
+
+    def sessions() -> list[int]:
+        example.run_jobs()
+        return [api.attempt("GET", f"/sessions/{one['client']}").status for one in accesses]
+
+    for access in accesses:
+        connect(access)
+    laptop("DELETE", "/api/logins/others", 200)
+    assert sessions() == [200, 404]
+    renewed = laptop("POST", "/api/token", 200, client=accesses[0]["client"])
+    connect(renewed)
+    laptop("POST", "/api/logout", 200)
+    assert sessions() == [404, 404]
+    with pytest.raises(packets.Closed, match="CONNACK 0x4"):
+        connect(renewed)
 
 
 @pytest.mark.long

@@ -63,7 +63,7 @@ class Case:
         members = self.node.api.get("/memberships", filter=self.topic)["memberships"]
         last = next((one for one in reversed(self.push.shown) if one["to"] == self.ann), {})
         return {
-            "logins": [device.attempt("POST", "/api/token").status_code for device in (self.laptop, self.phone)],
+            "logins": [device.attempt("GET", "/api/blocks").status_code for device in (self.laptop, self.phone)],
             "the phone's token works": self.can_connect(),
             "push addresses": len(self.example.rows("SELECT * FROM push_addresses")),
             "may publish": [member["publish"] for member in members],
@@ -189,7 +189,7 @@ ACTIONS = [
     (push_event, withdrawal, {"on the phone": (None, 1)}),
     (report, delete_reported, {"reports": [], "messages": ["hello"]}),
     (nothing, silence, {"may publish": [True, False]}),
-    (nothing, expel, {"may publish": [True], "messages": ["hello"]}),
+    (push_event, expel, {"may publish": [True], "messages": ["hello"], "on the phone": (None, 0)}),
 ]
 
 
