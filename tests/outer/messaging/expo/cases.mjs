@@ -62,6 +62,21 @@ const CASES = {
     }
   },
 
+  async 'a reply from a notification is sent and disconnects without timers'() {
+    const [ben] = await online('ben');
+    ben.chat.members.subscribe(() => {});
+    const id = await (await ben.chat.send('question')).published;
+    const { phone, client, chat } = await start('ann');
+    phone.hasTimers = false;
+    // The deadline of the pause must not depend on the speed of this machine.
+    phone.evaluate('{ const now = Date.now(); Date.now = () => now; }');
+    await chat.send('answer');
+    chat.markRead(id);
+    client.pause();
+    const seen = () => ben.chat.members.get().flatMap(({ user, read, online }) => (user === 'ann' ? [read, online] : []));
+    await becomes(() => [texts(ben.chat.messages), seen(), phone.isConnected], [['question', 'answer'], [id, false], false]);
+  },
+
   async 'the cache and the outbox survive a killed app'() {
     const [ann, ben] = await online('ann', 'ben');
     await ben.chat.send('cached');

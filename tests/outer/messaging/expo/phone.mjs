@@ -6,6 +6,8 @@ import { DatabaseSync } from 'node:sqlite';
 import { createContext, runInContext } from 'node:vm';
 
 export class Phone {
+  /** Android stops all timers while an app is in the background. */
+  hasTimers = true;
   #sockets = new Map();
   #database;
   #isKilled = false;
@@ -13,7 +15,7 @@ export class Phone {
 
   /** `prepare` is a script that runs before the library loads. */
   constructor(prepare = '') {
-    const timer = (set) => (callback, ms) => Number(set(() => this.#isKilled || callback(), ms));
+    const timer = (set) => (callback, ms) => Number(set(() => this.#isKilled || !this.hasTimers || callback(), ms));
     this.#context = createContext({
       atob,
       btoa,
@@ -32,6 +34,10 @@ export class Phone {
     for (const name of ['crypto', 'TextDecoder', 'EventTarget', 'Buffer', 'structuredClone', 'document', 'process.nextTick']) {
       assert.equal(this.evaluate(`typeof ${name}`), 'undefined', name);
     }
+  }
+
+  get isConnected() {
+    return [...this.#sockets.values()].some((socket) => socket.readyState === WebSocket.OPEN);
   }
 
   evaluate(script) {
