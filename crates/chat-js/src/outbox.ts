@@ -351,17 +351,15 @@ export class Outbox {
         this.#remove(item, undefined);
         return;
       }
-      let id: string | undefined;
-      if (earlier) {
-        id = await findPublished(link, this.#environment.user, item, earlier, onDelay);
-      } else {
-        item.attempt = {
-          clientId: link.clientId,
-          time: Date.now(),
-          after: this.#environment.position(topic),
-        };
-        await this.#save(item);
-      }
+      item.attempt ??= {
+        clientId: link.clientId,
+        time: Date.now(),
+        after: this.#environment.position(topic),
+      };
+      // The write of an earlier attempt may still be in flight, or have failed.
+      await this.#save(item);
+      let id =
+        earlier && (await findPublished(link, this.#environment.user, item, earlier, onDelay));
       id ??= await link.retry(async () => {
         // The item may have been discarded or confirmed meanwhile.
         if (!this.#items.includes(item)) return undefined;

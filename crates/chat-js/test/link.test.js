@@ -6,7 +6,8 @@ import { once } from 'node:events';
 import { createServer } from 'node:net';
 import { test } from 'node:test';
 import mqttPacket from 'mqtt-packet';
-import { connect } from '../dist/index.js';
+import { ChatError, connect, memoryStore } from '../dist/index.js';
+import { eventually } from './cluster/rig.js';
 import { Tab } from './cluster/tab.js';
 
 const V5 = { protocolVersion: 5 };
@@ -34,7 +35,7 @@ const ACCEPTED = { cmd: 'puback', properties: { userProperties: { 'magpie-id': I
 
 /**
  * The broker answers each message with the next list of packets, in one write. Returns the client,
- * and the topics and QoS of its messages. Like 0.6.0, it has no filters for pages.
+ * the topics and QoS of its messages, and its store. Like 0.6.0, it has no filters for pages.
  */
 async function start(context, ...replies) {
   const topics = [];
@@ -66,13 +67,15 @@ async function start(context, ...replies) {
     socket.on('data', (bytes) => parser.parse(bytes)).on('error', () => {});
   });
   await once(server.listen(0, '127.0.0.1'), 'listening');
+  const store = memoryStore();
   const client = await connect({
+    store,
     urls: [`mqtt://127.0.0.1:${server.address().port}`],
     user: 'ann',
     getToken: () => 'token',
   });
   context.after(() => client.close().then(() => server.close()));
-  return [client, topics, levels];
+  return [client, topics, levels, store];
 }
 
 test('a temporary refusal that arrives with the DISCONNECT is retried', async (context) => {
@@ -142,6 +145,27 @@ test('markers go at QoS 0 until they take half of the slots', async (context) =>
   const { published } = await client.chat('chat/1').send('hi');
   await published;
   assert.deepEqual(levels.slice(1, 10), [0, 0, 0, 0, 0, 0, 0, 1, 1]);
+});
+
+test('no connection publishes a message before its attempt is stored', async (context) => {
+  const [client, topics, , store] = await start(context, [ACCEPTED]);
+  const { save } = store;
+  let isStored = false;
+  const releases = [];
+  context.mock.method(store, 'save', async (records) => {
+    if (!isStored && [...records.values()].some((record) => record?.attempt)) {
+      await new Promise((release) => releases.push(release));
+    }
+    return save(records);
+  });
+  const { published } = await client.chat('chat/1').send('hi');
+  await eventually(() => assert.equal(releases.length, 1));
+  client.host.link().close(new ChatError('offline', 'cut'));
+  await eventually(() => assert.ok(releases.length === 2 || topics.includes('chat/1')));
+  assert.ok(!topics.includes('chat/1'));
+  isStored = true;
+  releases.forEach((release) => release());
+  assert.equal(await published, ID);
 });
 
 test('a broker without filters is asked for them only once', async (context) => {

@@ -268,8 +268,6 @@ class Device {
     this.tab.kill();
     this.tab.startTimers();
     this.cut();
-    // This only ends its timers.
-    this.client.close();
     this.client = undefined;
   }
 

@@ -25,6 +25,8 @@ export class Tab {
   #startTimers;
   #isKilled = false;
   #held = [];
+  /** Ends the client at once. `close` would still connect to send the outbox. */
+  #end;
 
   constructor(store) {
     const call = async (run) => {
@@ -43,7 +45,10 @@ export class Tab {
       load: (prefix) => call(() => store.load(prefix)),
       save: (records) => call(() => store.save(records)),
       lock: (name, signal) => call(() => store.lock(name, untilKilled(signal))),
-      onClear: (listener, signal) => store.onClear(listener, untilKilled(signal)),
+      onClear: (listener, signal) => {
+        this.#end = listener;
+        store.onClear(listener, untilKilled(signal));
+      },
     };
   }
 
@@ -77,5 +82,6 @@ export class Tab {
   kill() {
     this.#isKilled = true;
     this.#held.forEach((held) => held.abort());
+    this.#end();
   }
 }
