@@ -15,10 +15,13 @@ use super::reserve::Reserve;
 use super::scrub::Scrub;
 use super::segment::Segment;
 use super::space::Space;
+use super::spares::Spares;
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 
 const FILL_BYTES: usize = magpie_platform::disk::bytes_per_sync(256 << 10) as usize;
+/// How many bytes of zeros share a sync while no spare segment is ready.
+const URGENT_BYTES: u32 = 4 << 20;
 /// A new segment must leave free disk space of at least its own length divided by this.
 const LEFT_FRACTION: u32 = 16;
 /// How long the keeper rests without being called: how soon it sees room on a full disk.
@@ -178,7 +181,7 @@ impl Keeper {
                         let full = io::Error::from(io::ErrorKind::StorageFull);
                         return Err(Error::io("reserve disk space for", &path)(full));
                     }
-                    match create_filled(disk, &path, bytes, Fill::Gently) {
+                    match create_filled(disk, &path, bytes, Fill::Gently(&self.shared.spares)) {
                         Ok(file) => FreeFile { path, file, bytes },
                         Err(error) => {
                             // What was reserved of it is wanted elsewhere.
@@ -330,10 +333,11 @@ pub(super) fn remove(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
 }
 
 /// How a new file is filled with zeros.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fill {
-    /// Piece by piece, since one big flush would hold up the committer's.
-    Gently,
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Fill<'a> {
+    /// Piece by piece, since one big flush would hold up the committer's. While no spare is ready,
+    /// the flushes are larger, because the committer would soon wait for the whole file.
+    Gently(&'a Spares),
     /// As fast as the disk takes it: nobody else writes yet.
     AtOnce,
 }
@@ -343,21 +347,62 @@ pub(super) fn create_filled(
     disk: &dyn Disk,
     path: &Path,
     bytes: u32,
-    fill: Fill,
+    fill: Fill<'_>,
 ) -> Result<Arc<dyn DiskFile>, Error> {
     let file = disk.create(path).map_err(Error::io("create", path))?;
     file.allocate(u64::from(bytes))
         .map_err(Error::io("reserve disk space for", path))?;
     let zeros = vec![0; FILL_BYTES];
-    let mut offset = 0;
+    let (mut offset, mut synced) = (0, 0);
     while offset < bytes {
         let length = (bytes - offset).min(FILL_BYTES as u32);
         file.write_at(&zeros[..length as usize], u64::from(offset))
             .map_err(Error::io("fill", path))?;
         offset += length;
-        if fill == Fill::Gently || offset == bytes {
+        let is_due = match fill {
+            Fill::Gently(spares) => spares.count() > 0 || offset - synced >= URGENT_BYTES,
+            Fill::AtOnce => false,
+        };
+        if is_due || offset == bytes {
             file.sync().map_err(Error::io("sync", path))?;
+            synced = offset;
         }
     }
     Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::SimulatedDisk;
+
+    #[test]
+    fn a_segment_is_filled_with_fewer_syncs_while_no_spare_is_ready() {
+        let (dir, path) = (Path::new("/log"), Path::new("/log/filling.new"));
+        let new_disk = || {
+            let disk = SimulatedDisk::default();
+            disk.create_dir(dir).expect("a directory");
+            disk
+        };
+        let pieces = (URGENT_BYTES as usize).div_ceil(FILL_BYTES) + 1;
+        // The fewest disk operations with which the file can be filled.
+        let operations = |fill| {
+            Vec::from_iter(0..4 * pieces as u64).partition_point(|allowed| {
+                let disk = new_disk();
+                disk.stop_after(*allowed);
+                create_filled(&disk, path, (pieces * FILL_BYTES) as u32, fill).is_err()
+            })
+        };
+        let with_one_sync = operations(Fill::AtOnce);
+        let spares = Spares::default();
+        assert_eq!(operations(Fill::Gently(&spares)), with_one_sync + 1);
+
+        let disk = new_disk();
+        let file = create_filled(&disk, path, 4096, Fill::AtOnce).expect("a file");
+        spares.add(Segment::begin(&disk, dir, path, file, 4096, 1).expect("a segment"));
+        assert_eq!(
+            operations(Fill::Gently(&spares)),
+            with_one_sync + pieces - 1
+        );
+    }
 }
