@@ -284,13 +284,32 @@ mod tests {
     }
 
     #[test]
-    fn a_truncated_record_is_not_skimmed() {
-        let mut bytes = BytesMut::new();
-        let sender = Some(Text::from_static("ann"));
-        publish("a/b", |it| Arc::make_mut(&mut it.message).sender = sender).encode(&mut bytes);
-        assert_eq!(skim(&bytes).map(|skimmed| skimmed.bytes), Some(bytes.len()));
-        for length in 0..bytes.len() {
-            assert_eq!(skim(&bytes[..length]), None);
+    fn a_whole_record_is_skimmed_with_any_properties_of_a_client() {
+        let text = Text::from_static;
+        for fields in 0..512_usize {
+            let has = |bit: u32| fields & (1 << bit) != 0;
+            let properties = MessageProperties {
+                payload_format: has(0).then_some(magpie_codec::PayloadFormat::new(has(1))),
+                expiry_interval_s: has(1).then_some(60),
+                content_type: has(2).then(|| text("text")),
+                response_topic: has(3).then(|| TopicName::from_static("reply")),
+                correlation_data: has(4).then(|| Bytes::from_static(b"request")),
+                user_properties: vec![(text("name"), text("")); (fields >> 5) & 3],
+                amendment: None,
+                scheduled: has(7).then_some(5),
+            };
+            let mut bytes = BytesMut::new();
+            let record = publish("a/b", |it| {
+                let message = Arc::make_mut(&mut it.message);
+                message.sender = has(8).then(|| text("ann"));
+                message.properties = (fields & 0xff != 0).then(|| Box::new(properties));
+            });
+            record.encode(&mut bytes);
+            let length = bytes.len();
+            assert!((0..length).all(|end| skim(&bytes[..end]).is_none()));
+            record.encode(&mut bytes);
+            let found = skim(&bytes).map(|it| (it.bytes, &bytes[it.topic], it.sender.is_some()));
+            assert_eq!(found, (!has(7)).then_some((length, &b"a/b"[..], has(8))));
         }
     }
 }

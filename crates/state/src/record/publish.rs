@@ -1,6 +1,5 @@
 //! A published message, as it is stored.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -164,6 +163,14 @@ pub(super) const EDITS: u8 = 0b0100_0000;
 pub(super) const DELETES: u8 = 0b1000_0000;
 /// Both together mark a message that was scheduled, which is never an edit or a delete. Since data format 6.
 pub(super) const WAS_SCHEDULED: u8 = EDITS | DELETES;
+
+/// The flags of the properties that follow those, in this order.
+pub(super) const CONTENT_TYPE: u8 = 0b0000_0100;
+pub(super) const RESPONSE_TOPIC: u8 = 0b0000_1000;
+pub(super) const CORRELATION_DATA: u8 = 0b0001_0000;
+/// The two values of the Payload Format Indicator. They are followed by nothing.
+const UTF8: u8 = 0b0000_0001;
+const UNSPECIFIED: u8 = 0b0010_0000;
 
 /// The offset of the publish time in a record: after the kind, the flags and the epoch.
 pub(super) const PUBLISHED_MS_AT: usize = 10;
@@ -466,58 +473,6 @@ pub(super) fn put_until_payload(head: &PublishHead<'_>, message: &Message, out: 
     put_count(out, message.payload.len());
 }
 
-/// The fields of a publish record that indexing needs, read without decoding the record.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Skimmed {
-    pub(crate) reach: Reach,
-    pub(crate) qos: QoS,
-    /// The byte range of the topic in the record.
-    pub(crate) topic: Range<usize>,
-    /// The byte range of the client id.
-    pub(crate) client: Range<usize>,
-    /// The byte range of the sender.
-    pub(crate) sender: Option<Range<usize>>,
-    /// Length of the record.
-    pub(crate) bytes: usize,
-}
-
-/// Skims the record at the start of `bytes`. Returns `None` if it is no publish, or has properties or further flags; the caller must then decode it.
-pub(crate) fn skim(bytes: &[u8]) -> Option<Skimmed> {
-    let length_16 = |at: usize| {
-        let length = bytes.get(at..at + 2)?;
-        Some(usize::from(u16::from_le_bytes(length.try_into().ok()?)))
-    };
-    let (&kind, &flags) = (bytes.first()?, bytes.get(1)?);
-    if kind != PUBLISH || flags & (PROPERTIES | MORE) != 0 {
-        return None;
-    }
-    let client = PUBLISHED_MS_AT + 8;
-    let client = client + 2..client + 2 + length_16(client)?;
-    let mut at = client.end;
-    if flags & DEDUP != 0 {
-        at += 10;
-    }
-    let mut sender = None;
-    if flags & SENDER != 0 {
-        let start = at + 2;
-        at = start + length_16(at)?;
-        sender = Some(start..at);
-    }
-    let topic = at + 2..at + 2 + length_16(at)?;
-    let payload = bytes.get(topic.end..topic.end + 4)?;
-    let payload = u32::from_le_bytes(payload.try_into().ok()?) as usize;
-    let end = (topic.end + 4).checked_add(payload)?;
-    let (qos, reach) = Reach::of_flags(flags);
-    (end <= bytes.len()).then_some(Skimmed {
-        reach,
-        qos,
-        topic,
-        client,
-        sender,
-        bytes: end,
-    })
-}
-
 /// The publish time of a record, in Unix milliseconds; `None` if it is no publish.
 #[must_use]
 pub fn published_ms(record: &[u8]) -> Option<u64> {
@@ -552,14 +507,17 @@ pub(crate) fn encode_properties(properties: &MessageProperties, out: &mut impl B
         Some(it) => Some((DELETES, it.original)),
         None => scheduled.map(|it| (WAS_SCHEDULED, it)),
     };
-    let flag = |set: bool, bit: u8| if set { 1 << bit } else { 0 };
+    let flag = |set: bool, flag: u8| if set { flag } else { 0 };
     out.put_u8(
-        flag(*payload_format == Some(PayloadFormat::Utf8), 0)
-            | flag(*payload_format == Some(PayloadFormat::Unspecified), 5)
-            | flag(expiry_interval_s.is_some(), 1)
-            | flag(content_type.is_some(), 2)
-            | flag(response_topic.is_some(), 3)
-            | flag(correlation_data.is_some(), 4)
+        flag(*payload_format == Some(PayloadFormat::Utf8), UTF8)
+            | flag(
+                *payload_format == Some(PayloadFormat::Unspecified),
+                UNSPECIFIED,
+            )
+            | flag(expiry_interval_s.is_some(), EXPIRY)
+            | flag(content_type.is_some(), CONTENT_TYPE)
+            | flag(response_topic.is_some(), RESPONSE_TOPIC)
+            | flag(correlation_data.is_some(), CORRELATION_DATA)
             | reference.map_or(0, |it| it.0),
     );
     if let Some(expiry) = expiry_interval_s {
@@ -587,12 +545,12 @@ pub(crate) fn encode_properties(properties: &MessageProperties, out: &mut impl B
 /// The reverse of [`encode_properties`].
 pub(crate) fn decode_properties(buf: &mut Bytes) -> Result<MessageProperties, DecodeError> {
     let flags = read_u8(buf, "property flags")?;
-    let has = |bit: u8| flags & (1 << bit) != 0;
+    let has = |flag: u8| flags & flag != 0;
     let mut properties = MessageProperties {
-        payload_format: (has(0) || has(5)).then(|| PayloadFormat::new(has(0))),
+        payload_format: (has(UTF8) || has(UNSPECIFIED)).then(|| PayloadFormat::new(has(UTF8))),
         ..MessageProperties::default()
     };
-    if has(1) {
+    if has(EXPIRY) {
         properties.expiry_interval_s = Some(read_u32(buf, "message expiry")?);
     }
     if flags & WAS_SCHEDULED == WAS_SCHEDULED {
@@ -608,13 +566,13 @@ pub(crate) fn decode_properties(buf: &mut Bytes) -> Result<MessageProperties, De
             original: read_u64(buf, "position of the original")?,
         });
     }
-    if has(2) {
+    if has(CONTENT_TYPE) {
         properties.content_type = Some(read_text(buf, "content type")?);
     }
-    if has(3) {
+    if has(RESPONSE_TOPIC) {
         properties.response_topic = Some(read_topic(buf, "response topic")?);
     }
-    if has(4) {
+    if has(CORRELATION_DATA) {
         properties.correlation_data = Some(read_bytes(buf, "correlation data")?);
     }
     let count = read_u32(buf, "user properties")?;
