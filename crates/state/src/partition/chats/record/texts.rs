@@ -77,7 +77,7 @@ impl Wire for OpaqueText {
 
     fn read(buf: &mut Bytes, what: &'static str) -> Decoded<Self> {
         Self::from_bytes(&read_bytes(buf, what)?)
-            .ok_or(DecodeError::new(what, "too long, or not UTF-8"))
+            .ok_or_else(|| DecodeError::new(what, "too long, or not UTF-8"))
     }
 }
 
