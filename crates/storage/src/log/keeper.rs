@@ -158,7 +158,10 @@ impl Keeper {
         free.unwrap_or(u64::MAX)
     }
 
+    /// Returns early once the committer has begun another segment, and continues in the next round.
+    /// Under a heavy load, the keeper would otherwise never get to drop and recycle old segments.
     fn prepare_all(&mut self) -> Result<(), Error> {
+        let active = self.shared.completed_segment.load(Ordering::Acquire);
         while self.shared.spares.count() < self.shared.options.spare_segments {
             if self.shared.spares.is_closed() {
                 break;
@@ -196,6 +199,10 @@ impl Keeper {
             let segment = begun.inspect_err(|_| self.free.push(free))?;
             self.next += 1;
             self.shared.spares.add(segment);
+            if self.shared.completed_segment.load(Ordering::Acquire) > active {
+                self.shared.spares.call_keeper();
+                break;
+            }
         }
         Ok(())
     }
@@ -309,7 +316,10 @@ impl Keeper {
             if !is_drop {
                 self.drop_unneeded()?;
             }
-            self.prepare()?;
+            // Filling a file for each dropped one would keep the log from shrinking.
+            if !is_drop || self.shared.spares.count() == 0 {
+                self.prepare()?;
+            }
             // It may also have found no room, and wait for the reserve.
             self.watch_space()?;
         }
