@@ -385,6 +385,8 @@ pub(super) fn create_filled(
 mod tests {
     use super::*;
     use crate::disk::SimulatedDisk;
+    use crate::log::tests::{append, entry, small, wait};
+    use crate::{GroupId, Log, Purged};
 
     #[test]
     fn a_segment_is_filled_with_fewer_syncs_while_no_spare_is_ready() {
@@ -414,5 +416,66 @@ mod tests {
             operations(Fill::Gently(&spares)),
             with_one_sync + pieces - 1
         );
+    }
+
+    /// Creates files much more slowly than the committer fills them.
+    #[derive(Debug, Default)]
+    struct SlowDisk(SimulatedDisk);
+
+    impl Disk for SlowDisk {
+        fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+            std::thread::sleep(Duration::from_millis(50));
+            self.0.create(path)
+        }
+
+        fn create_dir(&self, dir: &Path) -> io::Result<()> {
+            self.0.create_dir(dir)
+        }
+
+        fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+            self.0.list(dir)
+        }
+
+        fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+            self.0.open(path)
+        }
+
+        fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+            self.0.rename(from, to)
+        }
+
+        fn remove(&self, path: &Path) -> io::Result<()> {
+            self.0.remove(path)
+        }
+
+        fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+            self.0.sync_dir(dir)
+        }
+
+        fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
+            self.0.free_bytes(dir)
+        }
+
+        fn copies_on_write(&self, dir: &Path) -> io::Result<bool> {
+            self.0.copies_on_write(dir)
+        }
+    }
+
+    #[test]
+    fn purged_segments_are_dropped_although_the_committer_waits_for_every_spare() {
+        let (log, _) = Log::open("/log", small(), SlowDisk::default()).expect("a log");
+        let group = GroupId(1);
+        // Each entry takes a segment.
+        for index in 1..=60 {
+            append(&log, group, vec![entry(index, 1, &vec![0; 40_000])]);
+            let purged = Purged {
+                index,
+                term: 1,
+                note: bytes::Bytes::new(),
+            };
+            wait(|done| log.purge(group, purged, done)).expect("a purge");
+            let segments = log.metrics().segments;
+            assert!(segments < 30, "{segments} segments after {index} entries");
+        }
     }
 }
