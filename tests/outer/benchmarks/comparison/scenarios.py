@@ -31,7 +31,8 @@ def connections(report: Any) -> Figures:
 
 
 def subscriptions(report: Any) -> Figures:
-    return {"cpu": report["servers_cpu_us_per_subscription"], "rate": report["subscribed_per_s"]}
+    kib = (report["servers_resident_bytes_per_subscription"] or 0) / 1024
+    return {"cpu": report["servers_cpu_us_per_subscription"], "rate": report["subscribed_per_s"], "kib": kib}
 
 
 def queues(report: Any) -> Figures:
@@ -141,9 +142,11 @@ IDLE = [
     for partitions in (8, 64)
     for offline in (False, True)
 ]
+WILDCARDS = Scenario("Subscribe with a wildcard", 1, "subscribe --wildcards", BUT_NATS, subscriptions)
 ARRIVALS = [
     Scenario("Connect and disconnect", 1, "connect --clients 10000", BUT_NATS, connections),
     Scenario("Subscribe", 1, "subscribe", BUT_NATS, subscriptions),
+    WILDCARDS,
 ]
 HELD = Scenario("An idle connection", 1, "connect --clients 5000 --rate 5000 --hold 1s", BUT_NATS, connections)
 OFFLINE = [Scenario(f"QoS {qos}", 3, f"offline -q {qos}", OURS, queues) for qos in (1, 2)]
