@@ -88,16 +88,18 @@ pub(super) async fn delete_while_silenced(world: &World, chat: &str) -> anyhow::
         .await;
     let delete = ("magpie-deletes", id.as_str());
     let long_key = "k".repeat(65);
-    let talkative: [(&str, &[(&str, &str)]); 4] = [
+    let talkative: [(&str, &[(&str, &str)]); 3] = [
         ("text", &[delete]),
         ("", &[delete, ("note", "text")]),
         ("", &[delete, ("magpie-key", &long_key)]),
-        ("", &[("magpie-edits", &id)]),
     ];
     for (payload, properties) in talkative {
         let ack = member.try_publish(chat, payload, with(properties)).await?;
-        expect_refusal(&ack, "no ACL rule")?;
+        expect_refusal(&ack, "can only send a delete")?;
     }
+    let edit = [("magpie-edits", id.as_str())];
+    let ack = member.try_publish(chat, "", with(&edit)).await?;
+    expect_refusal(&ack, "no ACL rule")?;
     let bare = [("magpie-key", "key"), delete];
     let undo = deny(world, USER, "publish", chat).await;
     await_every_node(world).await;
