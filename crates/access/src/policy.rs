@@ -248,6 +248,14 @@ impl Policy {
         self.undenied(subject, Action::Subscribe, filter) == Modes::NONE
     }
 
+    /// Whether [`undenied`](Self::undenied) and [`history_periods`](Self::history_periods) may
+    /// differ for the subject under another policy. The cost does not depend on the topics.
+    #[must_use]
+    pub fn may_differ_in_chats(&self, other: &Self, subject: &Subject) -> bool {
+        let terms = |it: &Self| (it.is_open(), it.rules.chat_digest(subject));
+        !subject.is_superuser && terms(self) != terms(other)
+    }
+
     /// Whether a rule that names the subject's user or client id denies it a subscription with this Topic Filter.
     #[must_use]
     pub fn denies_by_name(&self, subject: &Subject, filter: &str) -> bool {

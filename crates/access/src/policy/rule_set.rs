@@ -1,6 +1,7 @@
 //! The ACL rules, grouped into one trie per subject that they apply to.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
@@ -39,8 +40,19 @@ impl RuleSet {
                 Who::ClientPrefix(prefix) => set.client_prefixes.entry(prefix),
             };
             trie.insert(&rule.pattern, Effects::of_rule(rule.effect, rule.action));
+            if rule.effect == Effect::Deny || rule.action == Action::History {
+                let terms = (&rule.pattern, rule.effect, rule.action);
+                let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(terms);
+                trie.chat_digest = trie.chat_digest.wrapping_add(hash);
+            }
         }
         set
+    }
+
+    /// A digest of the subject's rules that deny something or allow history.
+    pub(super) fn chat_digest(&self, subject: &Subject) -> u64 {
+        let digests = self.about(subject).map(|it| it.chat_digest);
+        digests.fold(0, u64::wrapping_add)
     }
 
     /// The effect of the matching rules on `action`, which is not `all`; `None` if none matches.

@@ -17,6 +17,8 @@ pub(super) struct Effects(u8);
 pub(super) struct Trie {
     /// The first node is the root.
     nodes: Vec<Node>,
+    /// The sum of the hashes of the rules that deny something or allow history.
+    pub(super) chat_digest: u64,
 }
 
 /// The node for all patterns with the same leading levels. A child index of 0 means no child, because the root is never a child.
@@ -253,6 +255,7 @@ impl Default for Trie {
     fn default() -> Self {
         Self {
             nodes: vec![Node::default()],
+            chat_digest: 0,
         }
     }
 }

@@ -17,7 +17,7 @@ use magpie_state::{Basis, PartitionId, Permit, Position, ReplayWindow, StoredSub
 
 use crate::auth::access::Access;
 use crate::auth::reserved_topics;
-use crate::chats::auth::{UserMemberships, basis_of};
+use crate::chats::auth::{Terms, UserMemberships, basis_of, readable_windows};
 use crate::handle::Handle;
 
 /// The most topics in the cache. A full cache is cleared.
@@ -46,6 +46,9 @@ pub(crate) struct Permissions {
     rules_changed: bool,
     /// The permission to read history may have changed since the replays last applied it.
     history_changed: bool,
+    /// The replaced terms under which the client may have listed its chats, until the recheck of
+    /// the subscriptions that follows each change.
+    former_terms: Vec<Terms>,
 }
 
 impl Permissions {
@@ -63,12 +66,14 @@ impl Permissions {
             suspended: Vec::new(),
             rules_changed: false,
             history_changed: false,
+            former_terms: Vec::new(),
         }
     }
 
     /// Replaces the identity after re-authentication.
     pub(crate) fn renew(&mut self, identity: Arc<Identity>, clock: &Clock) {
         self.expires_at = expiry(&identity, clock);
+        self.keep_terms();
         self.identity = identity;
         self.adopt(Arc::clone(&self.policy));
     }
@@ -229,16 +234,34 @@ impl Permissions {
     ) -> Vec<HistoryWindow> {
         self.follow(access);
         let (policy, subject) = (&self.policy, &self.identity.subject);
-        let periods = policy.history_periods(subject, filter).into_iter();
-        let by_acl = periods.map(|period| HistoryWindow {
-            from_ms: period.from_ms,
-            until_ms: period.until_ms,
-            ..HistoryWindow::ALL
-        });
-        let memberships = self.memberships.as_ref();
-        let joined =
-            memberships.and_then(|it| it.history_window(policy, subject, filter, partition));
-        by_acl.chain(joined).collect()
+        readable_windows(
+            policy,
+            subject,
+            self.memberships.as_deref(),
+            filter,
+            partition,
+        )
+    }
+
+    /// Returns the terms that were replaced since the last call, and the current ones. It returns
+    /// `None` if the rows of the chat list are certainly the same under all of them.
+    pub(crate) fn take_former_terms(&mut self, access: &Access) -> Option<(Vec<Terms>, Terms)> {
+        self.follow(access);
+        let former = std::mem::take(&mut self.former_terms);
+        (!former.is_empty()).then(|| (former, self.terms()))
+    }
+
+    fn terms(&self) -> Terms {
+        Terms {
+            policy: Arc::clone(&self.policy),
+            identity: Arc::clone(&self.identity),
+        }
+    }
+
+    fn keep_terms(&mut self) {
+        if self.memberships.is_some() {
+            self.former_terms.push(self.terms());
+        }
     }
 
     /// Whether the client may receive an edit of the message at this place. It may not if only memberships let it subscribe, the message is
@@ -406,7 +429,11 @@ impl Permissions {
 
     fn follow(&mut self, access: &Access) {
         if access.has_newer_rules_than(self.policy.rules_revision()) {
-            self.adopt(access.policy());
+            let policy = access.policy();
+            if policy.may_differ_in_chats(&self.policy, &self.identity.subject) {
+                self.keep_terms();
+            }
+            self.adopt(policy);
         }
     }
 

@@ -1,9 +1,21 @@
 //! A user's topic memberships as a source of permission, beside the ACL. A deny rule wins over them.
 
+use std::sync::Arc;
+
 use magpie_access::{Action, Modes, Policy, Subject};
+use magpie_auth::Identity;
 use magpie_cluster::{Cluster, Error, HistoryWindow, WantedTexts};
 use magpie_codec::{Message, QoS, Text, TopicFilter};
 use magpie_state::{Basis, PartitionId, Position, VisibleHistory, any_covering};
+
+use super::list::is_silenced;
+
+/// The ACL and the credentials of a connection at one moment.
+#[derive(Debug)]
+pub(crate) struct Terms {
+    pub(crate) policy: Arc<Policy>,
+    pub(crate) identity: Arc<Identity>,
+}
 
 /// The topic memberships of one user at one moment. The user's connections on a node share it after a change.
 #[derive(Debug)]
@@ -208,6 +220,44 @@ impl UserMemberships {
             false => Modes::NONE,
         }
     }
+}
+
+impl Terms {
+    /// The windows behind the `scope` of a chat's row, and its `publish`; `None` if it has no row.
+    pub(crate) fn row(
+        &self,
+        memberships: &UserMemberships,
+        chat: &str,
+        partition: PartitionId,
+    ) -> Option<(Vec<HistoryWindow>, bool)> {
+        let (policy, subject) = (&*self.policy, &self.identity.subject);
+        let grant = memberships.of_chat(chat)?;
+        (!policy.hides(subject, chat)).then(|| {
+            let windows = readable_windows(policy, subject, Some(memberships), chat, partition);
+            (
+                windows,
+                grant.may_publish && !is_silenced(policy, subject, chat),
+            )
+        })
+    }
+}
+
+/// The history of `filter` in a partition that the ACL or the memberships let the subject read.
+pub(crate) fn readable_windows(
+    policy: &Policy,
+    subject: &Subject,
+    memberships: Option<&UserMemberships>,
+    filter: &str,
+    partition: PartitionId,
+) -> Vec<HistoryWindow> {
+    let periods = policy.history_periods(subject, filter).into_iter();
+    let by_acl = periods.map(|period| HistoryWindow {
+        from_ms: period.from_ms,
+        until_ms: period.until_ms,
+        ..HistoryWindow::ALL
+    });
+    let joined = memberships.and_then(|it| it.history_window(policy, subject, filter, partition));
+    by_acl.chain(joined).collect()
 }
 
 /// Takes the cleared part of a chat out of all windows, whichever permission they come from.

@@ -302,10 +302,14 @@ impl Driver {
             self.session.handle_close(Eviction::NotAuthorized, now);
         } else if permissions.may_reactivate(access) {
             self.session.handle_close(Eviction::Busy, now);
-        } else if !self.subscribing.is_half_done() {
-            // A rule may have stopped denying a membership.
-            let is_accepted = self.is_accepted;
-            if let Some(mut memberships) = self.memberships() {
+        } else {
+            let (is_accepted, is_half_done) = (self.is_accepted, self.subscribing.is_half_done());
+            let Some(mut memberships) = self.memberships() else {
+                return;
+            };
+            memberships.send_permission_notices();
+            if !is_half_done {
+                // A rule may have stopped denying a membership.
                 memberships.start_allowed(is_accepted, now);
             }
         }

@@ -2,9 +2,8 @@
 
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
-use tokio::time::sleep;
 
-use super::chats::{RULE_HOLDS_AFTER, marker};
+use super::chats::marker;
 use super::deny;
 use crate::plan::Rule;
 use crate::record::Violation;
@@ -127,15 +126,27 @@ async fn change_rows(world: &World, chats: &[String]) -> anyhow::Result<()> {
         ensure!(found == expected && list["chats"][1].is_null(), "{list}");
         sync = list["sync"].take();
     }
-    let undo = deny(world, USER, "publish", chat).await;
-    sleep(RULE_HOLDS_AFTER).await;
-    let list = device.request("", json!({"since": sync})).await?;
-    let mut rows = list["chats"].as_array().into_iter().flatten();
-    ensure!(
-        rows.any(|it| it["topic"] == *chat && it["publish"] == false),
-        "{list}"
-    );
-    undo.insist(world).await;
+    for (action, event) in [("publish", "updated"), ("history", "joined")] {
+        let undo = deny(world, USER, action, chat).await;
+        for is_denied in [true, false] {
+            if !is_denied {
+                undo.insist(world).await;
+            }
+            let notice = device.next_json().await?;
+            ensure!(notice == json!({"event": event, "topic": chat}), "{notice}");
+            // The other chats have no notice, so the next message is the answer.
+            let mut list = device.request("", json!({"since": sync})).await?;
+            let mut rows = list["chats"].as_array().into_iter().flatten();
+            let row = rows.find(|it| it["topic"] == *chat);
+            let row = row.with_context(|| format!("no row in {list}"))?;
+            let is_shown = match action {
+                "publish" => row["publish"] == false,
+                _ => row["newest"].is_null(),
+            };
+            ensure!(is_shown == is_denied, "{action}: {list}");
+            sync = list["sync"].take();
+        }
+    }
     device.disconnect().await;
     Ok(())
 }

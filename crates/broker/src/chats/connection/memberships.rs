@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use magpie_codec::{Message, QoS, RetainHandling, SubscriptionOptions, TopicFilter};
+use magpie_codec::{Message, QoS, RetainHandling, SubscriptionOptions, TopicFilter, TopicName};
 use magpie_inbox::Inbox;
 use magpie_session::{
     Connection, Eviction, Subscription, SubscriptionChange, SubscriptionState, chat_topic,
@@ -218,6 +218,35 @@ impl Memberships<'_> {
                 self.out
                     .send_chat_notice(self.node, self.handle, self.session, &notice);
             }
+        }
+    }
+
+    /// Tells a listening client of the rows that a change of the ACL or of its credentials has
+    /// altered. A chat that becomes hidden or visible is announced with its subscription.
+    pub(crate) fn send_permission_notices(&mut self) {
+        let terms = self.permissions.take_former_terms(&self.node.access);
+        let (Some((former, current)), Some(memberships), true) = (
+            terms,
+            self.permissions.memberships(),
+            self.session.listens_to_chats(),
+        ) else {
+            return;
+        };
+        let notice_of = |filter: &TopicFilter| {
+            let chat = filter.as_str();
+            let topic = TopicName::try_from(chat).ok()?;
+            let partition = self.node.cluster.partition_of(&topic);
+            let row = current.row(memberships, chat, partition)?;
+            let earlier = former
+                .iter()
+                .filter_map(|it| it.row(memberships, chat, partition));
+            let changed = earlier.filter(|it| *it != row);
+            let has_new_scope = changed.map(|it| it.0 != row.0).max()?;
+            plain_notice(chat, if has_new_scope { "joined" } else { "updated" })
+        };
+        for notice in memberships.subscriptions().filter_map(|it| notice_of(it.0)) {
+            self.out
+                .send_chat_notice(self.node, self.handle, self.session, &notice);
         }
     }
 
