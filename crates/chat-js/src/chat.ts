@@ -8,7 +8,7 @@ import { type Copy, type Need, PAGE } from './copy.js';
 import type { Cursors } from './cursors.js';
 import { ChatError } from './errors.js';
 import { byteLength, type Link, type Publication } from './link.js';
-import type { Outbox, Outgoing, Sending } from './outbox.js';
+import type { MarkOptions, Outbox, Outgoing, Sending } from './outbox.js';
 import {
   DELETES,
   EDITS,
@@ -102,8 +102,8 @@ export interface Chat {
   /** Mutes push notifications until a time in Unix milliseconds, or with null unmutes. */
   mute(until: number | null): void;
   /**
-   * Replaces the row's `private` on every device of this user, or with null clears it. It takes up
-   * to 512 bytes. Of two devices, the one that reaches the broker last wins.
+   * Replaces the row's `private` on every device of this user, or with null or '' clears it. It
+   * takes up to 512 bytes. Of two devices, the one that reaches the broker last wins.
    */
   setPrivate(text: string | null): void;
   /**
@@ -242,11 +242,11 @@ export class ChatHandle implements Chat {
   }
 
   setPrivate(text: string | null): void {
-    const isValid = text === null || (isMqttString(text) && byteLength(text) <= PRIVATE_BYTES_MAX);
+    const isValid = text === null || (isWellFormed(text) && byteLength(text) <= PRIVATE_BYTES_MAX);
     if (!isValid) {
       throw new ChatError(
         'bad_request',
-        `setPrivate takes a string of up to ${PRIVATE_BYTES_MAX} bytes without U+0000, or null`,
+        `setPrivate takes a string of up to ${PRIVATE_BYTES_MAX} bytes without U+0000 or a lone surrogate, or null`,
       );
     }
     this.host.outbox.mark(this.topic, { private: text || null });
@@ -310,15 +310,16 @@ export class ChatHandle implements Chat {
   }
 
   /** Rejects only if the connection ends. */
-  async sendMarks(link: Link, marks: Marks, onDelay: () => void): Promise<void> {
+  async sendMarks(link: Link, marks: Marks, options: MarkOptions): Promise<void> {
     const copy = this.#copy;
     const rows = copy?.rows;
     try {
       const { read } = await link.request<Marks>(`$chats/${this.topic}`, marks, {
         ...this.#priority,
         isMarker: !!marks.read,
-        onDelay,
+        ...options,
       });
+      if (options.isObsolete()) return;
       copy?.takeMarker(read);
       // A row that has arrived meanwhile may have a later change by another device. If it is older
       // than this change, the next list corrects it.
@@ -428,3 +429,7 @@ export function checked(id: unknown): string {
 
 export const isMqttString = (value: unknown): value is string =>
   typeof value === 'string' && !value.includes('\0') && byteLength(value) <= 0xffff;
+
+/** A lone surrogate becomes U+FFFD in an MQTT string, but the broker refuses it in JSON. */
+export const isWellFormed = (value: unknown): value is string =>
+  isMqttString(value) && !/[\ud800-\udfff]/u.test(value);

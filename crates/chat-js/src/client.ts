@@ -1,7 +1,7 @@
 // The client owns the cache and the outbox, and passes the events of the connection to them.
 
 import { Cache } from './cache.js';
-import { type Chat, ChatHandle, type Host, isMqttString } from './chat.js';
+import { type Chat, ChatHandle, type Host, isMqttString, isWellFormed } from './chat.js';
 import type { ChatSummary } from './copy.js';
 import { Cursors } from './cursors.js';
 import { type Access, Dialer } from './dialer.js';
@@ -74,7 +74,7 @@ export interface Client {
   reconnect(): void;
   /**
    * Disconnects until `reconnect`, so that push notifications begin at once. The outbox first gets
-   * up to two seconds, also to connect.
+   * up to two seconds, also to connect. A client that is already paused sends nothing.
    */
   pause(): Promise<void>;
   /** Like `pause`, but final. The rest of the outbox stays in the store, for the next client. */
@@ -110,7 +110,7 @@ function checkOptions({ urls, user, getToken, store, maxAge }: Options & { maxAg
       'urls must be a list of addresses that begin with ws://, wss://, mqtt:// or mqtts://',
     );
   }
-  if (!user || !isMqttString(user)) {
+  if (!user || !isWellFormed(user)) {
     throw new ChatError('bad_request', "user must be the user's name");
   }
   if (typeof getToken !== 'function') {
@@ -192,9 +192,10 @@ export class ChatClient implements Client {
       prefix: `${prefix}outbox`,
       signal: this.#locks.signal,
       position: (topic) => this.#cache.copies.get(topic)?.position,
+      joined: (topic) => this.#cache.copies.get(topic)?.data.joined,
       changed: (topic) => this.#changed([topic]),
       isPaused: () => !this.#running,
-      sendMarks: (link, topic, marks, onDelay) => this.chat(topic).sendMarks(link, marks, onDelay),
+      sendMarks: (link, topic, marks, options) => this.chat(topic).sendMarks(link, marks, options),
       report,
     });
     this.host = {

@@ -69,6 +69,8 @@ export interface RequestOptions<T> {
   readonly isMarker?: boolean;
   /** Called whenever the request begins to wait for a retry. */
   readonly onDelay?: () => void;
+  /** If this is true before an attempt, nothing is sent, and the answer is empty. */
+  readonly isObsolete?: () => boolean;
 }
 
 interface Answer {
@@ -232,8 +234,9 @@ export class Link {
   async #request<T>(
     topic: string,
     body: object,
-    { take, isMarker }: RequestOptions<T>,
+    { take, isMarker, isObsolete }: RequestOptions<T>,
   ): Promise<T> {
+    if (isObsolete?.()) return {} as T;
     this.#requests++;
     const id = this.#requests;
     const timer = setTimeout(

@@ -5,7 +5,7 @@
 // records under a lock, and adopts those of another client when that one's lock is free.
 
 import { ChatError, type ErrorCode, toChatError } from './errors.js';
-import type { Link, Publication } from './link.js';
+import type { Link, Publication, RequestOptions } from './link.js';
 import {
   DELETES,
   EDITS,
@@ -61,10 +61,14 @@ interface Item extends Publication {
    * Set if the item is a request to `$chats/`. It has one mark, so that a refusal loses no other.
    */
   readonly marks?: Marks;
+  /** The membership in which the mark was made, if the device knew one. A marker outlasts it. */
+  readonly joined?: string;
   /** Set before the first PUBLISH. From then on, the message may have been published. */
   attempt?: Attempt;
   error?: { code: ErrorCode; message: string };
 }
+
+export type MarkOptions = Required<Pick<RequestOptions<Marks>, 'onDelay' | 'isObsolete'>>;
 
 export interface Environment {
   readonly user: string;
@@ -73,10 +77,12 @@ export interface Environment {
   readonly signal: AbortSignal;
   /** An id of the chat that precedes all future messages. */
   position(topic: string): string | undefined;
+  /** The id at which the user's membership began, as far as the device knows. */
+  joined(topic: string): string | undefined;
   changed(topic: string): void;
   isPaused(): boolean;
   /** Resolves when the broker has accepted or refused them, and rejects if the connection ends. */
-  sendMarks(link: Link, topic: string, marks: Marks, onDelay: () => void): Promise<void>;
+  sendMarks(link: Link, topic: string, marks: Marks, options: MarkOptions): Promise<void>;
   /** Called after each write in the background, with its error if it has failed. */
   report(error?: unknown): void;
 }
@@ -165,7 +171,7 @@ export class Outbox {
   }
 
   marks(topic: string): Marks {
-    const items = this.#items.filter((item) => item.topic === topic);
+    const items = this.#items.filter((item) => item.topic === topic && !this.#isObsolete(item));
     return Object.assign({}, ...items.map((item) => item.marks)) as Marks;
   }
 
@@ -188,7 +194,14 @@ export class Outbox {
       const replaced = this.#items.filter(
         (item) => item.topic === topic && item.marks && name in item.marks,
       );
-      const item = this.#append({ topic, text: '', properties: {}, marks: { [name]: value } });
+      const joined = name === 'read' ? undefined : this.#environment.joined(topic);
+      const item = this.#append({
+        topic,
+        text: '',
+        properties: {},
+        marks: { [name]: value },
+        joined,
+      });
       this.#saveLater(item);
       for (const old of replaced) this.#remove(old, undefined);
       this.#changed(item);
@@ -302,6 +315,11 @@ export class Outbox {
     return item;
   }
 
+  /** Whether the user has joined the chat again since the mark was made. */
+  #isObsolete({ topic, joined }: Item): boolean {
+    return !!joined && joined < (this.#environment.joined(topic) ?? '');
+  }
+
   /** The next item of each queue. */
   get #firsts(): Item[] {
     const waiting = this.#items.filter((item) => !item.error && !this.#published.has(item.key));
@@ -347,7 +365,8 @@ export class Outbox {
     };
     try {
       if (item.marks) {
-        await this.#environment.sendMarks(link, topic, item.marks, onDelay);
+        const isObsolete = (): boolean => this.#isObsolete(item);
+        await this.#environment.sendMarks(link, topic, item.marks, { onDelay, isObsolete });
         this.#remove(item, undefined);
         return;
       }

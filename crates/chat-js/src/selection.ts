@@ -1,6 +1,6 @@
 // `@magpiemq/chat/selection`: the messages that have a user property, for threads and media lists.
 
-import { type Chat, type ChatHandle, isMqttString } from './chat.js';
+import { type Chat, type ChatHandle, isWellFormed } from './chat.js';
 import { type Copy, PAGE } from './copy.js';
 import { ChatError } from './errors.js';
 import { type Excerpt, MESSAGES_MAX } from './excerpt.js';
@@ -14,7 +14,7 @@ import { type ChatWindow, createWindow } from './view.js';
  * is `replies-to`, and the value is the id of its first message.
  */
 export function messagesWith(chat: Chat, name: string, value: string): ChatWindow {
-  if (!isMqttString(name) || !isMqttString(value)) {
+  if (!isWellFormed(name) || !isWellFormed(value)) {
     throw new ChatError('bad_request', "messagesWith takes a property's name and value");
   }
   // This anchor follows every stored range, so the window always opens from history.

@@ -6,6 +6,7 @@ import { setImmediate as turn } from 'node:timers/promises';
 import { ref } from '@vue/reactivity';
 import { Copy } from '../dist/copy.js';
 import { connect, indexedDbStore, memoryStore } from '../dist/index.js';
+import { messagesWith } from '../dist/selection.js';
 
 const OPTIONS = {
   urls: ['mqtt://127.0.0.1:1'],
@@ -89,6 +90,19 @@ test('a private text has at most 512 bytes', async (context) => {
   chat.setPrivate('é'.repeat(256));
   for (const wrong of ['é'.repeat(257), undefined, {}]) {
     assert.throws(() => chat.setPrivate(wrong), { code: 'bad_request' });
+  }
+});
+
+test('a lone surrogate is refused where a request or a key would have it', async (context) => {
+  const chat = (await open(context)).chat('chat/1');
+  const refusal = { name: 'ChatError', code: 'bad_request' };
+  chat.setPrivate('📌');
+  messagesWith(chat, '📌', '📌');
+  for (const text of ['\ud83d', 'a\udccc', '\udccc\ud83d']) {
+    assert.throws(() => chat.setPrivate(text), refusal);
+    assert.throws(() => messagesWith(chat, text, 'value'), refusal);
+    assert.throws(() => messagesWith(chat, 'name', text), refusal);
+    await assert.rejects(connect({ ...OPTIONS, user: text }), refusal);
   }
 });
 

@@ -51,6 +51,68 @@ test("a row follows the backend's data, the permission, and the private text of 
   await becomes(fields, Array(2).fill([undefined, undefined, true]));
 });
 
+test('open views follow the ACL, and only the changed chats get a notice', async () => {
+  await cluster.join('chat/untouched', ['ruled']);
+  const [device, chat] = await member('ruled');
+  const [bystander] = await member('bystander', chat.topic);
+  await chat.send('photo', { properties: { kind: 'image' } });
+  const images = messagesWith(chat, 'kind', 'image');
+  subscribe(chat.messages, images.messages);
+  const shown = () => {
+    const row = device.client.chats.get().find(({ topic }) => topic === chat.topic);
+    return [row.mayPublish, row.newest?.text, texts(chat.messages), texts(images.messages)];
+  };
+  const allowed = [true, 'photo', ['photo'], ['photo']];
+  await becomes(shown, allowed);
+  for (const [action, denied] of [
+    ['publish', [false, ...allowed.slice(1)]],
+    ['history', [true, undefined, [], []]],
+  ]) {
+    const undo = await cluster.deny(action, chat.topic, 'ruled');
+    await becomes(shown, denied);
+    await undo();
+    await becomes(shown, allowed);
+  }
+  const notices = ({ packets }) =>
+    packets
+      .filter(({ topic }) => topic?.startsWith('$chats/chat/'))
+      .map(({ payload }) => JSON.parse(payload));
+  assert.deepEqual([device, bystander].map(notices), [
+    ['updated', 'updated', 'joined', 'joined'].map((event) => ({ event, topic: chat.topic })),
+    [],
+  ]);
+});
+
+test('an unsent mute, private text or clearing ends with its membership', async () => {
+  await publish('chat/returner', ['old']);
+  const [device, chat] = await member('returner');
+  for (const end of [
+    () => cluster.leave(chat.topic, 'returner'),
+    () => cluster.call('DELETE', '/users/returner/data'),
+  ]) {
+    await device.offline();
+    const stale = device.client.chat(chat.topic);
+    stale.setPrivate('pinned');
+    stale.mute(4e12);
+    stale.clear();
+    await end();
+    await cluster.join(chat.topic, ['returner']);
+    await device.reload();
+    await device.online();
+    const keys = async () => [...(await device.store.load('')).keys()];
+    await becomes(async () => (await keys()).filter((key) => key.includes('/outbox')), []);
+    const [stored, shown] = [await rowOf('returner'), rowIn(device)];
+    assert.deepEqual(
+      [stored.private, stored.muted_until_ms, stored.cleared],
+      [undefined, null, undefined],
+    );
+    assert.deepEqual(
+      [shown.private, shown.mutedUntil, shown.newest?.text],
+      [undefined, undefined, 'old'],
+    );
+  }
+});
+
 test(
   'a store of 0.6.0 keeps its outbox, and gets the fields that its rows lack',
   { skip: lacksRelease },

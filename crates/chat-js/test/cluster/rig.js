@@ -184,6 +184,13 @@ export class Cluster {
     });
   }
 
+  /** Adds a deny rule, and returns the function that removes it. */
+  async deny(action, pattern, user) {
+    const rule = { effect: 'deny', action, who: `user:${user}`, pattern };
+    const { id } = await this.call('POST', '/acl', rule);
+    return () => this.call('DELETE', `/acl/${id}`);
+  }
+
   leave(filter, user) {
     return this.call('POST', '/memberships', { remove: [{ user, filter }] });
   }

@@ -316,6 +316,24 @@ class Schedule {
     await eventually(() => this.check());
     await this.compareWithNewClients();
     await this.cluster.join(TOPICS, USERS);
+    await this.denyAndAllow();
+  }
+
+  /** A rule comes and goes while the devices stay connected, so only a notice can tell them. */
+  async denyAndAllow() {
+    const [action, topic, user] = [['publish', 'history'], TOPICS, USERS].map((all) =>
+      this.pick(all),
+    );
+    const undo = await this.cluster.deny(action, topic, user);
+    await eventually(() => {
+      for (const { client } of this.devices.filter((device) => device.user === user)) {
+        const { mayPublish, newest } = client.chats.get().find((row) => row.topic === topic);
+        if (action === 'publish') assert.equal(mayPublish, false);
+        else assert.deepEqual([newest, client.chat(topic).messages.get()], [undefined, []]);
+      }
+    });
+    await undo();
+    await eventually(() => this.check());
   }
 
   async compareWithNewClients() {
