@@ -101,7 +101,8 @@ test('an unsent mute, private text or clearing ends with its membership', async 
     await device.online();
     const keys = async () => [...(await device.store.load('')).keys()];
     await becomes(async () => (await keys()).filter((key) => key.includes('/outbox')), []);
-    const [stored, shown] = [await rowOf('returner'), rowIn(device)];
+    const stored = await rowOf('returner');
+    const shown = rowIn(device);
     assert.deepEqual(
       [stored.private, stored.muted_until_ms, stored.cleared],
       [undefined, null, undefined],
