@@ -92,10 +92,7 @@ fn a_request_omits_what_the_command_line_leaves_unset() {
             "history set a --for 1s",
             r#"PUT /history-rules/a {"for_s":1}"#,
         ),
-        (
-            "membership add ann a",
-            r#"PUT /users/ann/memberships/a {"history":"joined","publish":false,"qos":1}"#,
-        ),
+        ("membership add ann a", "PUT /users/ann/memberships/a {}"),
         // A value that removes a setting is not unset.
         (
             "sink set a --clear tls,secrets",
