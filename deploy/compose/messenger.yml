@@ -119,6 +119,7 @@ services:
     command: [python, /messenger/push.py]
     environment:
       PUSH_LISTEN: 0.0.0.0:8001
+      BROKER_API: http://balancer:9883
 
 networks:
   link2: {internal: true}
