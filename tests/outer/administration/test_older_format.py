@@ -20,7 +20,7 @@ NEW_ENTRIES = (
     "[users.pump]\nno_password = true\n",
     '[history."c/#"]\nfor = "1d"\nonly_stored = true\n',
     '[history."d/#"]\nfor = "1d"\nexpiry_intervals = ["1h"]\n',
-    '[users.bot]\npassword = "correct horse"\nlimits.history_exempt = true\n',
+    '[users.bot]\npassword = {{ file = "password" }}\nlimits.history_exempt = true\n',
 )
 BAN = ("ban", "add", "--dry-run", "key:" + "ab" * 32)
 REVOKE = ("user", "revoke-tokens", "ann")
@@ -40,6 +40,7 @@ def test_features_of_format_8_wait_for_the_upgrade(magpie: Path, tmp_path: Path)
     if released.NAME != "0.6.0":
         pytest.skip("the last release has data format 8")
     file = tmp_path / "cluster.toml"
+    (tmp_path / "password").write_text("correct horse")
     with Cluster(older, 1, CALM) as cluster:
         [node] = cluster.nodes
         node.stop()

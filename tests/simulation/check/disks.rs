@@ -93,6 +93,8 @@ async fn leftover(world: &World, have_keys_ended: bool) -> Result<Option<String>
             (Group::Partition(_), 'h') => nodes,
             // The sequence number of its outbox to each partition.
             (Group::Partition(_), 'o') => partitions,
+            // The cursor of withdrawals. That of push events has a key without a suffix.
+            (Group::Partition(_), 'P') => 1,
             // The record of erasures outlasts a run.
             (Group::Partition(_), 'R' | 'B') => usize::MAX,
             (Group::Partition(_), 'i' | 'k') if !have_keys_ended => usize::MAX,

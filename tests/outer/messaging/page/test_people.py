@@ -149,6 +149,7 @@ def test_drafts_stay_in_their_chat_and_a_refused_text_stays_and_blocks_nothing(a
     anna.see("the broker accepts 65536")
     anna.see("a message is a text of 1 to 4,000 characters")
     anna.click("li.failed:has-text('65536') [name=discard]")
+    becomes("the refused messages", lambda: anna.count("li.failed"), 1)
     anna.press("Change")
     assert anna.value("Message") == "x" * 4001, "a denied text is lost"
     anna.write("shorter")
