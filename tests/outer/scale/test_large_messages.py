@@ -41,7 +41,8 @@ def test_large_messages_take_few_page_faults(magpie: Path, qos: int) -> None:
             exchange(size, MEASURED_BYTES)
             per_page = (page_faults(node) - before) / (MEASURED_BYTES / mmap.PAGESIZE)
             assert per_page < 0.5, f"messages of {size:,} bytes take {per_page:.2f} faults per page"
-        wait_until("the pool is released", 30, lambda: node.api.metric("magpie_memory_pool_bytes") < 512 << 10, every=0.2)
+            # Until then, the blocks of the earlier sizes could fill the pool.
+            wait_until("the pool is released", 30, lambda: node.api.metric("magpie_memory_pool_bytes") < 512 << 10, every=0.2)
 
 
 def page_faults(node: Node) -> int:
