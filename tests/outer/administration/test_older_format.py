@@ -20,7 +20,7 @@ NEW_ENTRIES = (
     "[users.pump]\nno_password = true\n",
     '[history."c/#"]\nfor = "1d"\nonly_stored = true\n',
     '[history."d/#"]\nfor = "1d"\nexpiry_intervals = ["1h"]\n',
-    '[users.bot]\npassword = {{ file = "password" }}\nlimits.history_exempt = true\n',
+    '[users.bot]\npassword = {{ file = "{home}/password" }}\nlimits.history_exempt = true\n',
 )
 BAN = ("ban", "add", "--dry-run", "key:" + "ab" * 32)
 REVOKE = ("user", "revoke-tokens", "ann")
@@ -47,7 +47,7 @@ def test_features_of_format_8_wait_for_the_upgrade(magpie: Path, tmp_path: Path)
         node.run_by(magpie, {})
         node.start()
         wait_until("the node is ready", 60, node.is_ready)
-        entries = [it.format(port=node.http) for it in NEW_ENTRIES]
+        entries = [it.format(port=node.http, home=tmp_path) for it in NEW_ENTRIES]
         for entry in entries:
             file.write_text(PLAIN + entry)
             for command in ("diff", "apply"):
