@@ -39,8 +39,9 @@ function showStatus({ state, error }) {
 
 async function start() {
   $('#me').textContent = me;
-  $('#app').hidden = false;
   const client = await connect({ urls: $('meta[name=brokers]').content.split(','), user: me, getToken, store });
+  // Any earlier, the buttons would have no handlers, and a form would reload the page.
+  $('#app').hidden = false;
   /** Aborted when another chat is opened, which ends all subscriptions and handlers of the previous one. */
   let visit = new AbortController();
   const openTopic = () => /^#(chat\/[\w:-]+)$/.exec(location.hash)?.[1];
