@@ -39,9 +39,9 @@ function showStatus({ state, error }) {
 
 async function start() {
   $('#me').textContent = me;
-  const client = await connect({ urls: $('meta[name=brokers]').content.split(','), user: me, getToken, store });
-  // Any earlier, the buttons would have no handlers, and a form would reload the page.
-  $('#app').hidden = false;
+  const connecting = connect({ urls: $('meta[name=brokers]').content.split(','), user: me, getToken, store });
+  // If the page appeared any earlier, its buttons would have no handlers, and a form would reload it.
+  const client = await connecting.finally(() => ($('#app').hidden = false));
   /** Aborted when another chat is opened, which ends all subscriptions and handlers of the previous one. */
   let visit = new AbortController();
   const openTopic = () => /^#(chat\/[\w:-]+)$/.exec(location.hash)?.[1];
