@@ -73,7 +73,7 @@ def blocks(brokers: list[Broker], results: Results, method: str) -> dict[str, st
     versions = ", ".join(f"{it.name} {it.version}" for it in brokers if it.name != PGO)
     return {
         "method": f"Measured with {versions} on {os.cpu_count()} cores ({processor()}): {method}.",
-        "release": f"The following two tables were measured with MagpieMQ {brokers[0].version} on {os.cpu_count()} cores.",
+        "release": f"The following two tables were measured with MagpieMQ {brokers[0].version} on {os.cpu_count()} cores ({processor()}).",
         "messenger": table(
             ["Cluster", "Message with its markers", "Connect with its chat list", "Member list", "Single join", "Imported membership", "Memory per node"], messenger_rows(),
         ),

@@ -67,7 +67,8 @@ class Scenario:
             if not self.bench:
                 return self.measure_idle(running, seconds)
             if broker.is_ours or self.nodes > 1:
-                time.sleep(self.settle_s)
+                # A single node has no leaders to move.
+                time.sleep(self.settle_s if self.nodes > 1 else min(self.settle_s, 1))
             duration = ["--warmup", "500ms", "--duration", f"{seconds}s"] if self.read is deliveries else []
             return self.run(broker, [str(generator), "bench", *self.bench.split(), *duration, *running.bench_flags(), "--json"], seconds)
 
