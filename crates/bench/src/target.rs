@@ -114,6 +114,7 @@ pub(super) const DISCONNECT: [u8; 2] = [0xe0, 0];
 const SESSION_EXPIRY_S: u32 = 3600;
 /// How long a handshake may take.
 const ANSWER_WAIT: Duration = Duration::from_secs(30);
+const HANDSHAKE_FAILED: &str = "the handshake failed (a TLS port needs --cafile, a WebSocket port needs --ws, and a plain one neither)";
 /// Connections from one source address to one server: the kernel has about 28,000 ports for them.
 const PORTS_PER_SOURCE: u32 = 20_000;
 
@@ -246,7 +247,8 @@ impl Target {
             &mut out,
         )?;
         stream.write_all(&out).await?;
-        match receive(&mut stream, self.version, &mut read).await? {
+        let answer = receive(&mut stream, self.version, &mut read).await;
+        match answer.context(HANDSHAKE_FAILED)? {
             Packet::ConnAck(connack) if connack.reason.is_error() => {
                 let words = reason_in_words(connack.reason);
                 match password_hint(connack.reason, self.password.as_deref().map(str::as_bytes)) {
@@ -290,7 +292,7 @@ impl Target {
         stream.set_nodelay(true)?;
         // A TLS handshake is large, and there is one future for each waiting connection.
         let transport = Box::pin(add_transport(stream, &self.transports[host]));
-        Ok(Stream(transport.await?))
+        Ok(Stream(transport.await.context(HANDSHAKE_FAILED)?))
     }
 
     /// Ends the session under a name.
@@ -395,6 +397,9 @@ impl Target {
             match answer {
                 Packet::SubAck(suback) => match suback.reasons[..] {
                     [granted] if u8::from(granted) == u8::from(qos) => {}
+                    [reason] if reason.is_error() && !self.version.has_properties() => {
+                        bail!("the subscription to {filter} was refused; -V 5 shows the reason")
+                    }
                     [reason] => bail!("the subscription to {filter}: {}", reason_in_words(reason)),
                     _ => bail!("a SUBACK with {} reason codes", suback.reasons.len()),
                 },

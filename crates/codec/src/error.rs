@@ -4,7 +4,7 @@ use crate::{PacketType, ProtocolVersion, ReasonCode, TextError, TopicError};
 
 /// A rule that the peer's bytes violate. The connection must be closed, because the framing cannot be trusted afterwards [MQTT-4.13.1-1].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{packet:?}: {what} (reason {reason:?}, rule {rule})")]
+#[error("{}{what} (reason {reason:?}, rule {rule})", packet.map(|it| format!("{it:?}: ")).unwrap_or_default())]
 pub struct DecodeError {
     /// The reason code for CONNACK or DISCONNECT, if one is sent.
     pub reason: ReasonCode,

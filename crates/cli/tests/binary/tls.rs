@@ -57,6 +57,11 @@ fn the_load_generator_speaks_tls_and_websocket() {
     node.start();
     let load = "pubsub -q 2 -V 5 --user-properties 9 --pairs 1 --size 100000 --window 2";
     for (port, flags) in transports {
+        let plain = format!("bench connect --clients 1 --hosts 127.0.0.1:{port}");
+        let (code, out, error) = run(&Vec::from_iter(plain.split(' ')));
+        let said = out + &error;
+        assert!(code == 1 && said.contains("needs --cafile"), "{said}");
+        assert!(!said.contains("None"), "{said}");
         let times = "--warmup 0s --duration 200ms";
         let line = format!("bench {load} {times} --json --hosts 127.0.0.1:{port} {flags}");
         let (code, out, error) = run(&Vec::from_iter(line.split(' ')));

@@ -29,6 +29,11 @@ fn every_subscription_of_a_burst_is_acknowledged() {
     for flags in ["", " --wildcards"] {
         assert_eq!(report(&node, &format!("{load}{flags}"))["subscribed"], 150);
     }
+    node.ctl("acl add deny subscribe bench/#");
+    for (version, said) in [("311", "-V 5 shows the reason"), ("5", "not authorized")] {
+        let (code, _, error) = node.run(&format!("bench {load} -V {version}"));
+        assert!(code == 1 && error.contains(said), "{error}");
+    }
 }
 
 #[test]
