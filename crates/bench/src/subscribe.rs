@@ -1,7 +1,7 @@
 //! `magpie bench subscribe`: how fast connected clients can add subscriptions.
 
 use std::fmt;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use clap::Args;
@@ -13,6 +13,9 @@ use serde::Serialize;
 
 use super::process::usage_of_all;
 use super::target::{Established, Lifetime, Target, TargetArgs};
+
+/// The servers have this long to free the buffers of the burst, before their memory is measured.
+const SETTLE: Duration = Duration::from_millis(1500);
 
 /// Clients without persistent sessions subscribe to distinct filters.
 #[derive(Args, Debug)]
@@ -44,7 +47,7 @@ pub(super) struct SubscribeReport {
     subscribed: usize,
     subscribed_per_s: f64,
     servers_cpu_us_per_subscription: Option<f64>,
-    /// The growth of the resident memory from before the first SUBSCRIBE until after the last SUBACK.
+    /// The growth of the resident memory from before the first SUBSCRIBE until [`SETTLE`] after the last SUBACK.
     servers_resident_bytes_per_subscription: Option<f64>,
 }
 
@@ -75,6 +78,10 @@ impl SubscribeArgs {
         let took = started.elapsed();
         let both = before.zip(usage_of_all(&self.target.pids)?);
         let cpu = both.map(|(before, after)| after.cpu.saturating_sub(before.cpu));
+        if before.is_some() {
+            tokio::time::sleep(SETTLE).await;
+        }
+        let both = before.zip(usage_of_all(&self.target.pids)?);
         let grown =
             both.map(|(before, after)| after.resident_bytes.saturating_sub(before.resident_bytes));
         let subscribed: usize = counts.iter().sum();
