@@ -42,11 +42,14 @@ const ROUNDS_PER_RETENTION: u32 = 8;
 /// Bounds on the interval between rounds.
 const ROUND_MIN: Duration = Duration::from_millis(100);
 const ROUND_MAX: Duration = Duration::from_secs(10);
-/// The log's messages are in the index whether they are needed or not. So while that is
-/// [tight](PartitionIndex::is_tight), rounds follow each other at this interval ...
-const TIGHT_ROUND: Duration = Duration::from_millis(500);
-/// ... and trim all that is older than this. Connected clients have reported their progress by then.
-const TIGHT_RETAIN: Duration = Duration::from_secs(2);
+/// Rounds follow each other at this interval while the log grows fast, and while the index is
+/// [tight](PartitionIndex::is_tight), which holds all of the log's messages, needed or not.
+const EARLY_ROUND: Duration = Duration::from_millis(500);
+/// Connected clients have reported their progress within this time. While the index is tight,
+/// everything older is trimmed.
+const REPORTED_WITHIN: Duration = Duration::from_secs(2);
+/// A round is due early once the log exceeds `log_retain_bytes` by this much.
+const EXCESS_BYTES_MAX: Size<u64> = Size::new(64 << 20, "trim", 500);
 /// The most messages and topics in one batch.
 const MESSAGES_MAX: Size<usize> = Size::new(32_768, "trim", 10);
 const TOPICS_MAX: usize = 8192;
@@ -78,6 +81,8 @@ pub(crate) struct Retention {
 struct Round {
     /// The current sweep has checked the topics up to this one.
     swept: Option<TopicName>,
+    /// Whether the log's growth has started the current round ahead of its time.
+    is_for_growth: bool,
     sessionless: Sessionless,
     sizes: LeaderGauges,
 }
@@ -151,17 +156,38 @@ impl Retention {
         eviction::begin_to_count(partition);
         let mut round = Round {
             swept: None,
-
+            is_for_growth: false,
             sessionless: Sessionless::default(),
             sizes: LeaderGauges::new(partition, &SIZES),
         };
         magpie_task::tick_after(Instant::now(), self.round_every()).await;
         loop {
             // A later round, or the next leader, completes unfinished work.
-            let _ = self.run_round(partition, &group, &mut round).await;
+            let finished = self.run_round(partition, &group, &mut round).await;
             let _ = self.forget_skipped(partition, &group).await;
-            let _ = tokio::time::timeout(self.round_every(), self.tight_round(partition)).await;
+            round.is_for_growth = tokio::select! {
+                biased;
+                () = tokio::time::sleep(self.round_every()) => false,
+                () = self.tight_round(partition) => false,
+                () = self.growth_round(&group), if finished.is_some() => true,
+            };
         }
+    }
+
+    /// Resolves when a round is due because the log has grown. Under a heavy load, it would
+    /// otherwise gain gigabytes between two rounds, all in newly filled files.
+    async fn growth_round(&self, group: &Partition) {
+        let mut applied = group.watch_applied();
+        while applied.changed().await.is_ok() {
+            magpie_task::tick(EARLY_ROUND).await;
+            let retained = self.partitions.config.settings.get().log_retain_bytes;
+            let bytes_max = retained.as_u64().saturating_add(EXCESS_BYTES_MAX.get());
+            let excess = group.settled(bytes_max, Duration::MAX).min(reported(group));
+            if excess > Some(group.with_state(PartitionState::trimmed)) {
+                return magpie_failpoint::case!("a log that grows fast is trimmed early");
+            }
+        }
+        std::future::pending().await
     }
 
     /// Resolves when a round is due because of the index's memory.
@@ -170,7 +196,7 @@ impl Retention {
             return std::future::pending().await;
         };
         index.until_tight().await;
-        tokio::time::sleep(TIGHT_ROUND).await;
+        tokio::time::sleep(EARLY_ROUND).await;
     }
 
     /// Discards old positions of skipped records, to bound their memory. A tail that is still that far behind gets a gap.
@@ -197,10 +223,10 @@ impl Retention {
             awaits_reports: false,
             sessionless: Some(&round.sessionless),
         };
-        let settled = {
+        let mut settled = {
             let settings = self.partitions.config.settings.get();
             let age_max = if index.is_tight() {
-                TIGHT_RETAIN
+                REPORTED_WITHIN
             } else {
                 Duration::MAX
             };
@@ -209,6 +235,10 @@ impl Retention {
                 settings.log_retain.min(age_max),
             )
         };
+        if round.is_for_growth {
+            // A message that seems to be needed would be copied, although it may be delivered.
+            settled = settled.min(reported(group));
+        }
         let settled = settled.unwrap_or(0).min(group.applied());
         let mut batches = 0;
         let trimmed = trim(
@@ -262,6 +292,11 @@ impl Retention {
         round.sizes.set(sizes);
         trimmed.and(swept).and(enforced)
     }
+}
+
+/// The index up to which connected clients have had the time to report their progress.
+fn reported(group: &Partition) -> Option<u64> {
+    group.settled(u64::MAX, REPORTED_WITHIN)
 }
 
 /// Trims the log up to the applied index `settled`, keeping the messages that are still needed. Counts the batches of young messages.

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
@@ -24,6 +24,11 @@ const FILL_BYTES: usize = magpie_platform::disk::bytes_per_sync(256 << 10) as us
 const URGENT_BYTES: u32 = 4 << 20;
 /// A new segment must leave free disk space of at least its own length divided by this.
 const LEFT_FRACTION: u32 = 16;
+/// Up to `spare_segments` files always wait for reuse. Further ones wait this long, which outlasts
+/// the pause between two trims of a busy log ...
+const SURPLUS_KEPT_FOR: Duration = Duration::from_secs(15);
+/// ... and together take at most the disk's free space divided by this.
+const SURPLUS_FRACTION: u64 = 8;
 /// How long the keeper rests without being called: how soon it sees room on a full disk.
 const REST: Duration = Duration::from_millis(200);
 
@@ -33,9 +38,19 @@ pub(super) struct FreeFile {
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) bytes: u32,
+    since: Instant,
 }
 
 impl FreeFile {
+    pub(super) fn new(path: PathBuf, file: Arc<dyn DiskFile>, bytes: u32) -> Self {
+        Self {
+            path,
+            file,
+            bytes,
+            since: Instant::now(),
+        }
+    }
+
     /// Whether it has this length, and no other program has deleted or replaced it.
     fn is_reusable(&self, bytes: u32) -> bool {
         self.bytes == bytes && self.file.is_at(&self.path).unwrap_or(false)
@@ -46,6 +61,7 @@ pub(super) struct Keeper {
     pub(super) shared: Arc<OpenLog>,
     /// Number of the next segment to prepare.
     next: u32,
+    /// The oldest comes first, and is reused last.
     free: Vec<FreeFile>,
     /// The last attempt to prepare a segment found no room.
     is_full: bool,
@@ -118,7 +134,32 @@ impl Keeper {
         }
     }
 
+    /// Whether this many files may wait for reuse. Reuse saves filling a new file, which is half
+    /// of all that a busy log would write.
+    fn has_room_for(&self, files: usize) -> bool {
+        let options = &self.shared.options;
+        let surplus = files.saturating_sub(options.spare_segments) as u64;
+        let bytes = surplus * u64::from(options.segment_bytes);
+        bytes == 0
+            || bytes <= self.free_bytes().saturating_sub(options.soft_free_bytes) / SURPLUS_FRACTION
+    }
+
+    /// Deletes the surplus of files that have waited too long, or whose space is needed.
+    fn delete_surplus(&mut self, now: Instant) -> Result<(), Error> {
+        while self.free.len() > self.shared.options.spare_segments
+            && (now - self.free[0].since >= SURPLUS_KEPT_FOR || !self.has_room_for(self.free.len()))
+        {
+            match remove(&*self.shared.disk, &self.free[0].path) {
+                Err(error) if error.is_shortage() => break,
+                removed => removed?,
+            }
+            self.free.remove(0);
+        }
+        Ok(())
+    }
+
     fn watch_space(&mut self) -> Result<(), Error> {
+        self.delete_surplus(Instant::now())?;
         let options = &self.shared.options;
         let free = self.free_bytes();
         self.shared.free_bytes.store(free, Ordering::Relaxed);
@@ -185,7 +226,7 @@ impl Keeper {
                         return Err(Error::io("reserve disk space for", &path)(full));
                     }
                     match create_filled(disk, &path, bytes, Fill::Gently(&self.shared.spares)) {
-                        Ok(file) => FreeFile { path, file, bytes },
+                        Ok(file) => FreeFile::new(path, file, bytes),
                         Err(error) => {
                             // What was reserved of it is wanted elsewhere.
                             let _ = disk.remove(&path);
@@ -233,7 +274,7 @@ impl Keeper {
         drop(names);
         let disk = &*shared.disk;
         let wanted = self.scrub.is_none()
-            && self.free.len() < shared.options.spare_segments
+            && self.has_room_for(self.free.len() + 1)
             && segment.bytes == shared.options.segment_bytes;
         let old_path = segment.path.clone();
         // Who still reads from the segment keeps its file from being written over.
@@ -241,11 +282,11 @@ impl Keeper {
             Ok(segment) if wanted => {
                 let path = shared.dir.join(format!("{:010}.free", segment.number));
                 match disk.rename(&old_path, &path) {
-                    Ok(()) => Some(FreeFile {
+                    Ok(()) => Some(FreeFile::new(
                         path,
-                        file: segment.file.into_inner(),
-                        bytes: segment.bytes,
-                    }),
+                        segment.file.into_inner(),
+                        segment.bytes,
+                    )),
                     Err(error) => {
                         let error = Error::io("rename", &old_path)(error);
                         // A name may need room, a removal gives some.
@@ -382,100 +423,4 @@ pub(super) fn create_filled(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::disk::SimulatedDisk;
-    use crate::log::tests::{append, entry, small, wait};
-    use crate::{GroupId, Log, Purged};
-
-    #[test]
-    fn a_segment_is_filled_with_fewer_syncs_while_no_spare_is_ready() {
-        let (dir, path) = (Path::new("/log"), Path::new("/log/filling.new"));
-        let new_disk = || {
-            let disk = SimulatedDisk::default();
-            disk.create_dir(dir).expect("a directory");
-            disk
-        };
-        let pieces = (URGENT_BYTES as usize).div_ceil(FILL_BYTES) + 1;
-        // The fewest disk operations with which the file can be filled.
-        let operations = |fill| {
-            Vec::from_iter(0..4 * pieces as u64).partition_point(|allowed| {
-                let disk = new_disk();
-                disk.stop_after(*allowed);
-                create_filled(&disk, path, (pieces * FILL_BYTES) as u32, fill).is_err()
-            })
-        };
-        let with_one_sync = operations(Fill::AtOnce);
-        let spares = Spares::default();
-        assert_eq!(operations(Fill::Gently(&spares)), with_one_sync + 1);
-
-        let disk = new_disk();
-        let file = create_filled(&disk, path, 4096, Fill::AtOnce).expect("a file");
-        spares.add(Segment::begin(&disk, dir, path, file, 4096, 1).expect("a segment"));
-        assert_eq!(
-            operations(Fill::Gently(&spares)),
-            with_one_sync + pieces - 1
-        );
-    }
-
-    /// Creates files much more slowly than the committer fills them.
-    #[derive(Debug, Default)]
-    struct SlowDisk(SimulatedDisk);
-
-    impl Disk for SlowDisk {
-        fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-            std::thread::sleep(Duration::from_millis(50));
-            self.0.create(path)
-        }
-
-        fn create_dir(&self, dir: &Path) -> io::Result<()> {
-            self.0.create_dir(dir)
-        }
-
-        fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-            self.0.list(dir)
-        }
-
-        fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-            self.0.open(path)
-        }
-
-        fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-            self.0.rename(from, to)
-        }
-
-        fn remove(&self, path: &Path) -> io::Result<()> {
-            self.0.remove(path)
-        }
-
-        fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-            self.0.sync_dir(dir)
-        }
-
-        fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
-            self.0.free_bytes(dir)
-        }
-
-        fn copies_on_write(&self, dir: &Path) -> io::Result<bool> {
-            self.0.copies_on_write(dir)
-        }
-    }
-
-    #[test]
-    fn purged_segments_are_dropped_although_the_committer_waits_for_every_spare() {
-        let (log, _) = Log::open("/log", small(), SlowDisk::default()).expect("a log");
-        let group = GroupId(1);
-        // Each entry takes a segment.
-        for index in 1..=60 {
-            append(&log, group, vec![entry(index, 1, &vec![0; 40_000])]);
-            let purged = Purged {
-                index,
-                term: 1,
-                note: bytes::Bytes::new(),
-            };
-            wait(|done| log.purge(group, purged, done)).expect("a purge");
-            let segments = log.metrics().segments;
-            assert!(segments < 30, "{segments} segments after {index} entries");
-        }
-    }
-}
+mod tests;

@@ -155,11 +155,7 @@ fn open_files(disk: &dyn Disk, dir: &Path) -> Result<(Vec<Arc<Segment>>, Vec<Fre
         if name.ends_with(".free") {
             let file = disk.open(&path).map_err(Error::io("open", &path))?;
             let bytes = file.bytes().map_err(Error::io("stat", &path))?;
-            free.push(FreeFile {
-                path,
-                file,
-                bytes: u32::try_from(bytes).unwrap_or(0),
-            });
+            free.push(FreeFile::new(path, file, u32::try_from(bytes).unwrap_or(0)));
         } else if name.ends_with(".new") {
             disk.remove(&path).map_err(Error::io("remove", &path))?;
         }
