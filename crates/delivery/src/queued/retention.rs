@@ -160,7 +160,11 @@ impl Retention {
             sessionless: Sessionless::default(),
             sizes: LeaderGauges::new(partition, &SIZES),
         };
-        magpie_task::tick_after(Instant::now(), self.round_every()).await;
+        round.is_for_growth = tokio::select! {
+            biased;
+            () = magpie_task::tick_after(Instant::now(), self.round_every()) => false,
+            () = self.growth_round(&group) => true,
+        };
         loop {
             // A later round, or the next leader, completes unfinished work.
             let finished = self.run_round(partition, &group, &mut round).await;
