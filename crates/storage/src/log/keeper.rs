@@ -134,8 +134,8 @@ impl Keeper {
         }
     }
 
-    /// Whether this many files may wait for reuse. Reuse saves filling a new file, which is half
-    /// of all that a busy log would write.
+    /// Whether this many files may wait for reuse. Without reuse, a busy log writes twice as much,
+    /// because each new file is filled first.
     fn has_room_for(&self, files: usize) -> bool {
         let options = &self.shared.options;
         let surplus = files.saturating_sub(options.spare_segments) as u64;
