@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use futures::future::{join_all, try_join_all};
 use magpie_codec::{Auth, AuthProperties, ConnectProperties, Packet, QoS, ReasonCode, Text};
 use serde_json::{Value, json};
@@ -138,7 +138,7 @@ async fn outlast_erasure(world: &World) -> anyhow::Result<()> {
         .insist(world)
         .await;
     expect_refusal(world.any_node(), &erased).await?;
-    await_acceptance(world.any_node(), || brief.clone()).await
+    await_acceptance(world, world.any_node(), || brief.clone()).await
 }
 
 /// The revocation is made while all clocks are years ahead.
@@ -154,7 +154,7 @@ async fn survive_wrong_clocks(world: &World) -> anyhow::Result<()> {
         count("logout: a revocation lies in the future");
     }
     for node in world.nodes() {
-        await_acceptance(node.index, || issue("early")).await?;
+        await_acceptance(world, node.index, || issue("early")).await?;
         expect_refusal(node.index, &old).await?;
     }
     Ok(())
@@ -200,7 +200,7 @@ async fn miss_revocation(world: &World, absence: Absence) -> anyhow::Result<()> 
     if let ((), Ok(Some(Packet::Publish(message)))) = tokio::join!(troubling, revoking) {
         bail!("a node that is {absence:?} has delivered {message:?}");
     }
-    await_acceptance(absent, || issue(&user)).await?;
+    await_acceptance(world, absent, || issue(&user)).await?;
     expect_refusal(absent, &old).await?;
     let late = thief.publish(&chat, "stolen").await;
     ensure!(late.is_err(), "the connection has outlasted the revocation");
@@ -258,15 +258,29 @@ async fn expect_refusal(node: usize, claims: &Value) -> anyhow::Result<()> {
     }
 }
 
-async fn await_acceptance(node: usize, claims: impl Fn() -> Value) -> anyhow::Result<()> {
-    let deadline = Instant::now() + RECOVERS_WITHIN;
+/// Two absences in a row can set a node aside. Its time to recover begins when it returns.
+async fn await_acceptance(
+    world: &World,
+    node: usize,
+    claims: impl Fn() -> Value,
+) -> anyhow::Result<()> {
+    let is_back = || !world.machines[node].is_set_aside();
+    let mut deadline = Instant::now() + RECOVERS_WITHIN;
+    let mut has_waited = false;
     loop {
         match connect(node, "accepted", &claims()).await {
             Ok(canary) => {
                 canary.disconnect().await;
                 return Ok(());
             }
-            Err(error) if Instant::now() > deadline => return Err(error),
+            Err(_) if !is_back() && !has_waited => {
+                let returned = world.until("the node returns", is_back).await;
+                returned.map_err(|it| anyhow!("the node stays aside: {}", it.detail))?;
+                (deadline, has_waited) = (Instant::now() + RECOVERS_WITHIN, true);
+            }
+            Err(error) if Instant::now() > deadline => {
+                return Err(error.context("a valid token is not accepted"));
+            }
             Err(_) => sleep(RETRY_AFTER).await,
         }
     }
