@@ -152,8 +152,16 @@ impl Machine {
     }
 
     pub(crate) fn is_set_aside(&self) -> bool {
+        self.has_in_status("set aside")
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.has_in_status("draining")
+    }
+
+    fn has_in_status(&self, words: &str) -> bool {
         self.handle()
-            .is_some_and(|it| it.status().borrow().to_string().contains("set aside"))
+            .is_some_and(|it| it.status().borrow().to_string().contains(words))
     }
 
     /// Sets `cluster_id` for the next start.

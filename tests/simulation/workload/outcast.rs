@@ -18,6 +18,9 @@ use crate::record::Violation;
 use crate::story::{count, kind};
 use crate::world::World;
 
+/// A node whose probation is over reports a drain for a moment, until it has rejoined.
+const DRAIN_ENDS_WITHIN: Duration = Duration::from_secs(1);
+
 pub(super) async fn observe(
     world: &Rc<World>,
     node: usize,
@@ -57,7 +60,10 @@ async fn watch(
     let round_takes = ROUND_EVERY + Duration::from_millis(world.plan.observation_ms());
     for round in (0..).take_while(|_| start.elapsed() + round_takes < time) {
         // The previous outcast may finish its probation while this one is in service.
-        let is_in_service = faults.iter().all(breaks_links) && outcast.is_ready();
+        let is_in_service = faults.iter().all(may_be_relayed) && outcast.is_ready();
+        if is_in_service && others.iter().any(|it| it.is_draining()) {
+            sleep(DRAIN_ENDS_WITHIN).await;
+        }
         let is_spare = |it: &Machine| is_in_service && it.is_set_aside();
         let others = Vec::from_iter(others.iter().filter(|it| !is_spare(it)));
         if let Some(unready) = others.iter().find(|it| !it.is_ready()) {
@@ -71,7 +77,7 @@ async fn watch(
             .map_err(violates("a majority that can talk serves its clients"))?;
         count("outcast: the others serve promptly");
         // A load balancer sends clients to it. With other faults, its readiness may be out of date.
-        if is_in_service && outcast.is_ready() {
+        if is_in_service && faults.iter().all(breaks_links) && outcast.is_ready() {
             count("outcast: it is still ready");
             let used = use_node(world, outcast.index, round).await;
             if outcast.is_ready() && start.elapsed() < time {
@@ -91,6 +97,10 @@ const fn breaks_links(fault: &Fault) -> bool {
             ..
         })
     )
+}
+
+const fn may_be_relayed(fault: &Fault) -> bool {
+    breaks_links(fault) || matches!(fault, Fault::Filter(Filter { peer: Some(_), .. }))
 }
 
 /// Whether an alarm must name the node. A slowness may be too slight for that.
