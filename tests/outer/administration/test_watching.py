@@ -162,7 +162,7 @@ def test_the_tree_has_each_published_message_of_the_cluster_once(nodes):
         assert tree.read(40)["missing"] == []
     assert (tree.counts, tree.omitted) == ({"tree/direct": 15, "tree/replicated": 21, "tree/http": 1} | wills, 0)
     assert tree.latest == {"tree/direct": b"d", "tree/replicated": b"node3", "tree/http": ("é" * 256).encode()} | dict.fromkeys(wills, b"offline")
-    audited = [line for line in nodes[0].log.read_text().splitlines() if "topic_tree" in line]
+    audited = nodes[0].await_log("topic_tree")
     assert len(audited) == 1 and "tree/#" in audited[0], f"the audit log has {audited}"
 
 

@@ -16,6 +16,7 @@ from kit import logins, programs
 from kit.api import Api
 from network import Network
 from nodes import CALM, READY_WITHIN_S, STEADY, free_ports
+from report import wait_until
 
 __all__ = ["CALM", "READY_WITHIN_S", "STEADY", "Cluster", "Node", "cpu_s", "free_ports", "variables"]
 
@@ -54,6 +55,14 @@ class Node(nodes.Node):
 
     def ctl_json(self, *arguments: object, **options: Any) -> Any:
         return json.loads(self.ctl("--json", *arguments, **options).stdout)
+
+    def await_log(self, *texts: str, seconds: float = 30) -> list[str]:
+        """Waits for a line with all these texts, and returns all such lines. A line may be written after its event has become visible."""
+        def read() -> list[str]:
+            return [line for line in self.log.read_text(errors="replace").splitlines() if all(text in line for text in texts)]
+
+        wait_until(f"{self.name} logs a line with {texts}", seconds, read)
+        return read()
 
     def cpu_s(self) -> float:
         return cpu_s(self.process.pid)
@@ -118,6 +127,14 @@ class Cluster(nodes.Cluster):
             done = programs.run([self.magpie, "restore", *arguments, "--data-dir", self.nodes[0].directory], **{"seconds": 1800} | options)
             with self:
                 yield done.stdout + done.stderr
+
+    def await_log(self, *texts: str, seconds: float = 30) -> list[str]:
+        """Waits for a line with all these texts, and returns all such lines. A line may be written after its event has become visible."""
+        def read() -> list[str]:
+            return [line for line in self.log.read_text(errors="replace").splitlines() if all(text in line for text in texts)]
+
+        wait_until(f"{self.name} logs a line with {texts}", seconds, read)
+        return read()
 
     def cpu_s(self) -> float:
         """Returns the CPU time of all nodes together."""

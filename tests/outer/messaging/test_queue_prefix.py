@@ -13,7 +13,6 @@ from kit import logins
 from kit.api import path
 from kit.cluster import CALM, Cluster, Node
 from kit.mqtt.blocking import Client
-from report import wait_until
 
 pytestmark = pytest.mark.default
 
@@ -32,10 +31,6 @@ def filters_of(node: Node, client: str) -> list[str]:
 def codes(client: Client, *filters: str, **options: Any) -> list[int]:
     client.send(packets.subscribe(filters, **options))
     return list(client.receive(packets.SUBACK).payload)
-
-
-def await_log(node: Node, text: str) -> None:
-    wait_until(f"the log says that {text}", 30, lambda: text in node.log.read_text(), 0.1)
 
 
 @pytest.fixture(scope="module")
@@ -85,7 +80,7 @@ def test_a_queue_in_a_token_is_literal(node: Node) -> None:
     token = logins.token({"sub": "literal", "subscriptions": ["$queue/t/#"]})
     with closing(Client(node.mqtt, "bearer", username="literal", password=token)):
         assert filters_of(node, "bearer") == ["$queue/t/#"]
-    await_log(node, "$queue/ in the client's credentials joins no share group")
+    node.await_log("$queue/ in the client's credentials joins no share group")
 
 
 @pytest.mark.parametrize(("user", "topics", "is_allowed", "says"), [
@@ -125,10 +120,10 @@ def test_no_local_keeps_a_queue_literal(node: Node) -> None:
     with closing(connect(node, "local", "literal")) as client:
         assert codes(client, "$queue/n/#", qos=1 | NO_LOCAL) == [1]
         assert filters_of(node, "local") == ["$queue/n/#"]
-    await_log(node, "$queue/ joins no share group with No Local")
+    node.await_log("$queue/ joins no share group with No Local")
 
 
 def test_an_unknown_order_is_granted_and_logged(node: Node) -> None:
     with closing(connect(node, "misspelled")) as client:
         assert codes(client, "$share/g/o/#", properties=packets.user_property("magpie-order", "Topic")) == [0]
-    await_log(node, "magpie-order is not understood")
+    node.await_log("magpie-order is not understood")

@@ -66,11 +66,7 @@ class Site:
             connection.recv(1024)
 
     def lines(self, listener: str, cause: str) -> list[str]:
-        def read() -> list[str]:
-            return [line for line in self.node.log.read_text().splitlines() if cause in line and f'listener="{listener}"' in line]
-
-        wait_until(f"the log names {listener} and has: {cause}", 20, read)
-        return read()
+        return self.node.await_log(cause, f'listener="{listener}"', seconds=20)
 
 
 @pytest.fixture(scope="module")

@@ -136,7 +136,7 @@ def test_a_changed_list_closes_the_revoked_connection_without_a_command(site: Si
     other.publish("a", b"still here")
     other.close()
     wait_until("the cause is counted", 30, lambda: site.node.api.metric("magpie_connections_closed_total", cause="certificate_revoked") == 1)
-    assert "the client certificate is revoked" in site.node.log.read_text()
+    site.node.await_log("the client certificate is revoked")
 
 
 def test_an_outdated_list_in_der_applies_and_raises_an_alarm(site: Site) -> None:
@@ -200,4 +200,4 @@ def test_haproxy_names_only_verified_clients_and_only_from_a_trusted_address(sit
         for port, certificate in ((trusted, None), (trusted, "forged"), (untrusted, "meter-19")):
             with pytest.raises(packets.Closed, match=f"CONNACK {NOT_AUTHORIZED:#x}"):
                 Client(site.door(port, certificate), "proxied")
-    wait_until("the log names the cause", 30, lambda: "not in the listener's proxy_certificates_from" in site.node.log.read_text())
+    site.node.await_log("not in the listener's proxy_certificates_from")

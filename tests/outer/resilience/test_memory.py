@@ -138,7 +138,7 @@ def test_stalled_subscribers_lose_only_qos_0(rig: Rig) -> None:
     assert [rig.actions()[it] for it in ("close", "pause")] == [before["close"], before["pause"]]
     assert rig.node.api.metric("magpie_messages_dropped_total", reason="memory") > 0
     assert ("memory_shortage", None) in alarms(rig.node)
-    wait_until("the log names the drops", PATIENCE_S, lambda: "QoS 0 messages for slow clients were dropped" in rig.node.log.read_text())
+    rig.node.await_log("QoS 0 messages for slow clients were dropped", seconds=PATIENCE_S)
 
 
 @pytest.mark.long
@@ -210,7 +210,7 @@ def test_at_the_ceiling(rig: Rig) -> None:
     with light_client(first):
         last.start()
         wait_until("the node catches up", PATIENCE_S, lambda: last.is_ready() and last.is_synced(), every=0.5)
-    assert last.log.read_text().count("snapshot installed") >= PARTITIONS
+    wait_until("a snapshot of each partition is logged", PATIENCE_S, lambda: last.log.read_text().count("snapshot installed") >= PARTITIONS)
     assert retained_count(last) == stored
     cgroups.check_within_limits(rig.groups)
     print(f"{stored} pictures, and peaks of {[it.peak_bytes >> 20 for it in rig.groups]} MiB")

@@ -73,7 +73,7 @@ def test_the_cluster_refuses_growth_until_its_limit_is_raised(magpie: Path, load
         fill(load(first, "before"))
         assert 0.9 * BUDGET < estimate(first) < 1.1 * BUDGET
         assert {("memory_low", part), ("memory_refusals", None)} <= alarms(first)
-        assert "has used its share of memory_max" in first.log.read_text()
+        first.await_log("has used its share of memory_max")
         print(f"{estimate(first) / 2**20:.0f} MiB are estimated, and the nodes use {[it.used_bytes() >> 20 for it in groups]} MiB")
 
         last.kill()
@@ -101,7 +101,7 @@ def test_the_cluster_refuses_growth_until_its_limit_is_raised(magpie: Path, load
 def test_hanging_sinks_fit_beside_a_full_state(magpie: Path) -> None:
     cluster = Cluster(magpie, 1, defaults=CALM, settings=SETTINGS)
     with cgroups.limited(cluster, LIMIT), contextlib.closing(memory_loads.Load(node := cluster.nodes[0], node)) as load:
-        wait_until("the budget is offered", PATIENCE_S, lambda: "offering memory" in node.log.read_text())
+        node.await_log("offering memory", seconds=PATIENCE_S)
         fill(loads.retained(node, "pictures"))
         load.hanging_sinks()
         node.kill()
@@ -137,7 +137,7 @@ def test_the_limit_of_the_cgroup_overrides_a_higher_setting(magpie: Path) -> Non
     with cgroups.limited(cluster, LIMIT):
         [node] = cluster.nodes
         assert node.api.metric("magpie_memory_limit_bytes") == LIMIT
-        assert "too low for a replica of each partition" in node.log.read_text()
+        node.await_log("too low for a replica of each partition")
 
 
 @contextlib.contextmanager
@@ -158,7 +158,7 @@ def upgrade(cluster: Cluster, group: cgroups.Cgroup) -> None:
     node.start()
     cluster.wait_ready(PATIENCE_S)
     node.ctl("upgrade")
-    wait_until("the budget is offered", PATIENCE_S, lambda: "offering memory" in node.log.read_text())
+    node.await_log("offering memory", seconds=PATIENCE_S)
     # The partitions report their uses, and then commit their shares.
     time.sleep(5)
     print(f"{estimate(node) / 2**20:.0f} MiB are estimated, and the node uses {group.used_bytes() >> 20} MiB")

@@ -43,7 +43,7 @@ def log_in(node, client, password):
 def expect_refusal(node, client, password, reason_code, why):
     with pytest.raises(packets.Closed, match=f"CONNACK {reason_code:#x}"):
         log_in(node, client, password)
-    assert any(client in line and why in line for line in node.log.read_text().splitlines()), f"the log does not say {why!r} of {client}:\n{node.log_tail()}"
+    node.await_log(client, why)
 
 
 def test_a_token_for_another_service_is_refused(node):
@@ -53,7 +53,7 @@ def test_a_token_for_another_service_is_refused(node):
 
 def test_the_start_and_check_config_warn_of_a_missing_audience(magpie):
     with taking_tokens(magpie, {}) as node:
-        assert "jwt_audience" in node.log.read_text()
+        node.await_log("jwt_audience")
         assert "jwt_audience" in programs.run([magpie, "check-config"], env=node.defaults).stderr
 
 

@@ -74,7 +74,7 @@ def test_a_node_restarts_although_its_program_was_replaced(magpie, tmp_path):
         program.unlink()
         copy(magpie, program)
         node.signal(signal.SIGCONT)
-        wait_until("it begins a new life", 20, lambda: "restarts as a new incarnation" in node.log.read_text())
+        node.await_log("restarts as a new incarnation", seconds=20)
         again = cluster.wait_ready()
         name = Path(f"/proc/{node.process.pid}/comm").read_text().strip()
         assert name == "magpie", f"the process is called {name}"
