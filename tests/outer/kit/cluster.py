@@ -5,7 +5,7 @@ import json
 import re
 import subprocess
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Self
@@ -16,9 +16,9 @@ from kit import logins, programs
 from kit.api import Api
 from network import Network
 from nodes import CALM, READY_WITHIN_S, STEADY, free_ports
-from report import wait_until
+from report import Failure, wait_until
 
-__all__ = ["CALM", "READY_WITHIN_S", "STEADY", "Cluster", "Node", "cpu_s", "free_ports", "variables"]
+__all__ = ["CALM", "READY_WITHIN_S", "STEADY", "Cluster", "Node", "await_log", "cpu_s", "free_ports", "variables"]
 
 
 def variables(settings: dict[str, object]) -> dict[str, str]:
@@ -32,6 +32,23 @@ def variables(settings: dict[str, object]) -> dict[str, str]:
 def cpu_s(pid: int) -> float:
     """Returns the CPU time of a process, in the resolution of the scheduler. The clock's id is that of `clock_getcpuclockid`."""
     return time.clock_gettime((~pid << 3) | 2)
+
+
+def await_log(among: Sequence[nodes.Node], *texts: str, seconds: float) -> list[str]:
+    """Waits until one of the nodes has logged a line with all these texts, and returns all such lines so far.
+
+    A node may write a line after its event has become visible, so a test must not read the log only once.
+    """
+    def read() -> list[str]:
+        lines = (line for node in among for line in node.log.read_text(errors="replace").splitlines())
+        return [line for line in lines if all(text in line for text in texts)]
+
+    try:
+        wait_until(f"a line with {texts} is logged", seconds, read)
+    except Failure as error:
+        tails = "".join(f"\n-- the last lines of {node.name}\n{node.log_tail()}" for node in among)
+        raise Failure(f"{error}{tails}") from None
+    return read()
 
 
 class Node(nodes.Node):
@@ -57,12 +74,7 @@ class Node(nodes.Node):
         return json.loads(self.ctl("--json", *arguments, **options).stdout)
 
     def await_log(self, *texts: str, seconds: float = 30) -> list[str]:
-        """Waits for a line with all these texts, and returns all such lines. A line may be written after its event has become visible."""
-        def read() -> list[str]:
-            return [line for line in self.log.read_text(errors="replace").splitlines() if all(text in line for text in texts)]
-
-        wait_until(f"{self.name} logs a line with {texts}", seconds, read)
-        return read()
+        return await_log([self], *texts, seconds=seconds)
 
     def cpu_s(self) -> float:
         return cpu_s(self.process.pid)
@@ -127,14 +139,6 @@ class Cluster(nodes.Cluster):
             done = programs.run([self.magpie, "restore", *arguments, "--data-dir", self.nodes[0].directory], **{"seconds": 1800} | options)
             with self:
                 yield done.stdout + done.stderr
-
-    def await_log(self, *texts: str, seconds: float = 30) -> list[str]:
-        """Waits for a line with all these texts, and returns all such lines. A line may be written after its event has become visible."""
-        def read() -> list[str]:
-            return [line for line in self.log.read_text(errors="replace").splitlines() if all(text in line for text in texts)]
-
-        wait_until(f"{self.name} logs a line with {texts}", seconds, read)
-        return read()
 
     def cpu_s(self) -> float:
         """Returns the CPU time of all nodes together."""

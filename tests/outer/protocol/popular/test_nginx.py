@@ -20,7 +20,7 @@ import pytest
 from clients import ANSWER_S
 from doors import Door
 from kit import manual
-from kit.cluster import CALM, Cluster, free_ports
+from kit.cluster import CALM, Cluster, await_log, free_ports
 from kit.programs import running
 from nodes import is_free
 from report import wait_until
@@ -106,12 +106,7 @@ class Site:
             return [connection.getresponse().status for connection in connections]
 
     def logged(self, *texts: str) -> list[str]:
-        """Waits for log lines, of any node, that contain all the texts."""
-        def lines() -> list[str]:
-            return [line for node in self.cluster.nodes for line in node.log.read_text().splitlines() if all(text in line for text in texts)]
-
-        wait_until(f"a log line with {texts}", ANSWER_S, lines)
-        return lines()
+        return await_log(self.cluster.nodes, *texts, seconds=ANSWER_S)
 
 
 def snippet(language: str, replacements: Mapping[str, object]) -> str:
