@@ -1,6 +1,5 @@
 """The stages of an upgrade. Each is a fault for the durability suite's `trial`, and returns its figures."""
 
-import contextlib
 import json
 import re
 import time
@@ -10,7 +9,7 @@ from random import Random
 from durable_faults import hold, kill, kill_one
 from durable_rig import Rig
 from kit.cluster import Cluster
-from report import Failure, check, wait_until
+from report import check, wait_until
 from storage.inspection import newest_format
 from storage.rolling import released
 from storage.rolling.backlog import Backlog
@@ -69,9 +68,10 @@ def exchange_alone(cluster, node, version):
         cluster.wait_ready()
         wait_until(f"{node.name}, which alone runs {version}, leads its share of the partitions", 60, leads_its_share, every=0.5)
         # The previous leader logs a transfer when it has heard from the new one, which leads by then.
-        with contextlib.suppress(Failure):
-            wait_until("a transfer is logged", 10, lambda logged=logged: has_taken_over(logged), every=0.5)
-            return
+        for _ in range(20):
+            if has_taken_over(logged):
+                return
+            time.sleep(0.5)
     check(False, f"no leadership was transferred to {node.name}, which alone runs {version}, after three restarts")
 
 
