@@ -82,7 +82,9 @@ def test_neither_an_impossible_iat_nor_a_long_name_escapes_a_revocation(node: No
     for claims in refused:
         with pytest.raises(packets.Closed, match="CONNACK 0x86"):
             connect(node, "again", {"sub": user, **claims})
-    assert len(node.await_log("ignoring the iat of a token")) == 1
+    # The log keeps its order, so a repeated warning would precede this line.
+    node.await_log("the token is revoked", 'client="again"')
+    assert node.log.read_text().count("ignoring the iat of a token") == 1
 
 
 def test_restrictions_apply_to_every_message_of_a_client_and_not_to_the_api(node: Node) -> None:
