@@ -61,7 +61,7 @@ pub(crate) fn read_all(log: &Log, group: u32) -> Vec<Entry> {
     log.read(GroupId(group), 0..u64::MAX, usize::MAX).unwrap()
 }
 
-/// Waits until something holds, at most ten seconds.
+/// Waits until something holds, at most a minute.
 pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     for _ in 0..6000 {
         if holds() {

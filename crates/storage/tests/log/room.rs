@@ -9,6 +9,12 @@ use crate::common::{append, entries, eventually, purged, read_all, small, wait};
 use bytes::Bytes;
 use magpie_storage::{Disk, Error, GroupId, Log, SimulatedDisk, Space};
 
+/// Counts the segments, the spares, and the files that await reuse. If the keeper has dropped many
+/// segments at once, their surplus files stay for some seconds, and only an open log deletes them.
+fn count_files(disk: &SimulatedDisk) -> usize {
+    disk.list(Path::new("/log")).unwrap().len()
+}
+
 #[test]
 fn purged_segments_are_recycled() {
     let disk = SimulatedDisk::default();
@@ -20,10 +26,8 @@ fn purged_segments_are_recycled() {
     }
     // Another thread drops the segments, and it may be far behind the purges.
     eventually("few segments are left", || log.metrics().segments <= 2);
+    eventually("few files are left", || count_files(&disk) <= 8);
     drop(log);
-    // These are the active segment, the spares, and a few files that await recycling.
-    let files = disk.list(Path::new("/log")).unwrap();
-    assert!(files.len() <= 8, "{files:?}");
     let (log, _) = Log::open("/log", small(), disk).unwrap();
     assert_eq!(read_all(&log, 1), entries(4952..5001, 1));
 }
@@ -46,9 +50,8 @@ fn a_slow_group_does_not_pin_the_segments_of_the_others() {
     eventually("few segments are left", || log.metrics().segments <= 4);
     assert!(log.metrics().moved_bytes > 0);
     assert_eq!(read_all(&log, 1), entries(1..30, 1));
+    eventually("few files are left", || count_files(&disk) <= 9);
     drop(log);
-    let files = disk.list(Path::new("/log")).unwrap();
-    assert!(files.len() <= 9, "{files:?}");
     let (log, _) = Log::open("/log", small(), disk).unwrap();
     assert_eq!(read_all(&log, 1), entries(1..30, 1));
     assert_eq!(log.vote(GroupId(1)).unwrap(), &b"vote"[..]);
