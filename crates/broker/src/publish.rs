@@ -37,8 +37,8 @@ use magpie_inbox::SLICE_BYTES_MIN;
 use magpie_session::{Answer, Ticket};
 use magpie_state::partition::retry_digest;
 use magpie_state::{
-    ClientId, Condition, Dedup, Epoch, PartitionId, Position, Publish, PublishHead, PublishKey,
-    Reach, ScheduleRecord, Version,
+    ClientId, Condition, Dedup, Epoch, Extensions, PartitionId, Position, Publish, PublishHead,
+    PublishKey, Reach, ScheduleRecord, Version,
 };
 
 use crate::delivery::fan_out::{Deliverer, Published};
@@ -449,6 +449,7 @@ impl Publisher {
                 .map(retry_digest),
             published_ms: self.published_ms,
             is_exempt: outgoing.is_exempt,
+            extensions: Extensions::NONE,
             condition: match outgoing.purpose {
                 Purpose::Amends(upto) => Some(Condition::Verified(upto)),
                 Purpose::Plain | Purpose::Scheduled(_) => None,

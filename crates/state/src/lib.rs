@@ -45,7 +45,7 @@ pub use partition::chats::record::{
 };
 pub use record::{
     Archived, Basis, Binding, CloseKind, Condition, ConnectionDetails, ConnectionRecord, Cursor,
-    Dedup, EncodedRecords, ErasedBy, Erasure, Erasures, Inflight, Laggard, LostTopic,
+    Dedup, EncodedRecords, ErasedBy, Erasure, Erasures, Extensions, Inflight, Laggard, LostTopic,
     NAME_DIGEST_CHARS, NOWHERE, Permit, Publish, PublishHead, PublishKey, RECORDS_PER_BATCH_MAX,
     REPLAYED, Reach, Record, RecordFate, RecordedErasure, Replay, ReplayChange, ReplayCursor,
     ReplayRecord, ScheduleLimits, ScheduleRecord, ScheduleSize, SessionProgress, ShareSession,

@@ -3,7 +3,7 @@
 
 use magpie_cluster::Cluster;
 use magpie_codec::{Message, QoS};
-use magpie_state::{PartitionId, PublishHead, Reach};
+use magpie_state::{Extensions, PartitionId, PublishHead, Reach};
 
 use super::{Publisher, Submitting};
 
@@ -30,6 +30,7 @@ impl Publisher {
             original: None,
             condition: None,
             is_exempt,
+            extensions: Extensions::NONE,
         };
         let copies = &mut self.stored_qos0;
         cluster.qos0.store(partition, &head, message, copies);

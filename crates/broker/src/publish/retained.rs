@@ -5,7 +5,7 @@
 
 use magpie_cluster::{Cluster, RetainedSlot, RetainedWrite};
 use magpie_codec::TopicName;
-use magpie_state::{EncodedRecords, PartitionId, PublishHead, Reach};
+use magpie_state::{EncodedRecords, Extensions, PartitionId, PublishHead, Reach};
 
 use super::{Outgoing, Publisher, Submitting};
 
@@ -26,6 +26,7 @@ impl Publisher {
             original: None,
             condition: None,
             is_exempt: false,
+            extensions: Extensions::NONE,
         };
         let mut record = EncodedRecords::default();
         record.push_publish(&head, &outgoing.message);

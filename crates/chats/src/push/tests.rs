@@ -3,7 +3,7 @@ use magpie_codec::{
     TopicName,
 };
 use magpie_partitions::proto;
-use magpie_state::{Epoch, Publish, Reach};
+use magpie_state::{Epoch, Extensions, Publish, Reach};
 use serde_json::{Value, json};
 
 use super::recipients::Page;
@@ -36,6 +36,7 @@ fn publish(topic: &str, publisher: &'static str, payload: &[u8], expiry_s: Optio
         original: None,
         condition: None,
         is_exempt: false,
+        extensions: Extensions::NONE,
     }
 }
 

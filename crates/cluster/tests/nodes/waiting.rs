@@ -7,8 +7,8 @@ use bytes::Bytes;
 use magpie_cluster::{Attach, Cluster, Config, Detach, Fetch, Submission, Submitted};
 use magpie_codec::{Message, QoS, SubscriptionOptions, Text, TopicFilter, TopicName};
 use magpie_state::{
-    ClientId, Cursor, EncodedRecords, Epoch, Laggard, PartitionId, Position, PublishHead, Reach,
-    Record, StoredSubscription,
+    ClientId, Cursor, EncodedRecords, Epoch, Extensions, Laggard, PartitionId, Position,
+    PublishHead, Reach, Record, StoredSubscription,
 };
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -42,6 +42,7 @@ async fn publish(node: &Node, messages: &[(String, String)]) {
                 original: None,
                 condition: None,
                 is_exempt: false,
+                extensions: Extensions::NONE,
             };
             let records = by_partition
                 .entry(node.cluster.partition_of(&message.topic))

@@ -146,7 +146,7 @@ impl Buffer {
 #[cfg(test)]
 mod tests {
     use magpie_codec::{QoS, Text, TopicName};
-    use magpie_state::{ClientId, Epoch, Reach};
+    use magpie_state::{ClientId, Epoch, Extensions, Reach};
 
     use super::*;
 
@@ -168,6 +168,7 @@ mod tests {
             original: None,
             condition: None,
             is_exempt: false,
+            extensions: Extensions::NONE,
         };
         let message = Message {
             sender: Some(Text::try_from(user).expect("a short text")),

@@ -289,7 +289,7 @@ mod tests {
     use std::sync::Arc;
 
     use magpie_codec::{Message, MessageProperties, QoS};
-    use magpie_state::{ClientId, Epoch};
+    use magpie_state::{ClientId, Epoch, Extensions};
 
     use super::*;
 
@@ -319,6 +319,7 @@ mod tests {
             original: None,
             condition: None,
             is_exempt: false,
+            extensions: Extensions::NONE,
         };
         Retained {
             topic,

@@ -14,8 +14,8 @@ use magpie_state::partition::{
     Append, AppendAnswer, PartitionAnswer, PartitionCommand, PartitionState,
 };
 use magpie_state::{
-    ClientId, ClusterId, Epoch, Incarnation, NodeId, NodeIncarnation, Position, Publish, Reach,
-    Record, Version,
+    ClientId, ClusterId, Epoch, Extensions, Incarnation, NodeId, NodeIncarnation, Position,
+    Publish, Reach, Record, Version,
 };
 use magpie_storage::{GroupId, Log, MemoryStore, Options, PayloadDir, RealDisk};
 use tokio::net::TcpListener;
@@ -255,5 +255,6 @@ pub(crate) fn publish(from: &str, topic: &str, qos: QoS, payload: Bytes) -> Publ
         original: None,
         condition: None,
         is_exempt: false,
+        extensions: Extensions::NONE,
     }
 }

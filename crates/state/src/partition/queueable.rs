@@ -201,7 +201,7 @@ mod tests {
 
     use super::super::Append;
     use super::*;
-    use crate::{ClientId, Dedup, Epoch, NodeIncarnation, Publish};
+    use crate::{ClientId, Dedup, Epoch, Extensions, NodeIncarnation, Publish};
 
     fn publish(topic: &'static str, change: impl FnOnce(&mut Publish)) -> Record {
         let mut publish = Publish {
@@ -224,6 +224,7 @@ mod tests {
             original: None,
             condition: None,
             is_exempt: false,
+            extensions: Extensions::NONE,
         };
         change(&mut publish);
         Record::Publish(publish)

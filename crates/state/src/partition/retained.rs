@@ -12,7 +12,8 @@ use super::memory::{Headroom, MessageCost, Weight};
 use super::{Changed, PartitionLimits, table};
 use crate::wire::read_u64;
 use crate::{
-    Archived, DecodeError, Erasure, Position, Publish, PublishHead, Record, Version, encode_publish,
+    Archived, DecodeError, Erasure, Extensions, Position, Publish, PublishHead, Record, Version,
+    encode_publish,
 };
 
 /// The most expired messages that one command removes, to keep `apply` short. All replicas must use the same value.
@@ -94,6 +95,7 @@ impl RetainedMessages {
             key: None,
             condition: None,
             is_exempt: false,
+            extensions: Extensions::NONE,
             ..publish.head()
         };
         encode_publish(&head, &publish.message, &mut row);

@@ -48,8 +48,8 @@ use magpie_codec::{
 use super::*;
 use crate::RowValue;
 use crate::{
-    Cursor, Dedup, Incarnation, Laggard, NodeId, Publish, Reach, Record, StoredSubscription,
-    StoredWill,
+    Cursor, Dedup, Extensions, Incarnation, Laggard, NodeId, Publish, Reach, Record,
+    StoredSubscription, StoredWill,
 };
 
 const A1: NodeIncarnation = stream(1, 1);
@@ -107,6 +107,7 @@ fn message(to: &'static str, id: &'static str, epoch: Epoch) -> Publish {
         original: None,
         condition: None,
         is_exempt: false,
+        extensions: Extensions::NONE,
     }
 }
 

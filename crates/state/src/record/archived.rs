@@ -8,6 +8,7 @@ use magpie_codec::{
     TopicName,
 };
 
+use super::extensions::block_length;
 use super::publish::{
     DEDUP, DELETES, EDITS, EXPIRY, KEY, MORE, ORIGINAL, OWNER, PERMITTED, PROPERTIES,
     PUBLISHED_MS_AT, QOS_MASK, RETAIN, SCHEDULED, SENDER, VERIFIED, WAS_SCHEDULED, WITH_KEY,
@@ -51,6 +52,7 @@ impl<'a> Archived<'a> {
         let more = if flags & MORE == 0 {
             0
         } else {
+            rest.split_off(..block_length(rest)?)?;
             *rest.split_off_first()?
         };
         rest.split_off(..if more & KEY == 0 { 0 } else { 24 })?;

@@ -9,7 +9,7 @@ use magpie_codec::{
 };
 
 use super::encoding::PUBLISH;
-use super::{Permit, PublishKey, Reach};
+use super::{Extensions, Permit, PublishKey, Reach};
 use crate::wire::{
     Decoded, Wire, put_bytes, put_count, put_some, put_text, read, read_bytes, read_client,
     read_epoch, read_if, read_packet_id, read_position, read_text, read_topic, read_u8, read_u32,
@@ -46,6 +46,8 @@ pub struct Publish {
     pub condition: Option<Condition>,
     /// Whether history quotas do not apply to its sender. Since data format 8.
     pub is_exempt: bool,
+    /// The fields since data format 9.
+    pub extensions: Extensions,
     /// The Application Message.
     pub message: Arc<Message>,
 }
@@ -104,6 +106,8 @@ pub struct PublishHead<'a> {
     pub condition: Option<Condition>,
     /// See [`Publish::is_exempt`].
     pub is_exempt: bool,
+    /// See [`Publish::extensions`].
+    pub extensions: Extensions,
 }
 
 impl PublishHead<'_> {
@@ -129,6 +133,7 @@ impl PublishHead<'_> {
             || self.original.is_some()
             || self.condition.is_some()
             || self.is_exempt
+            || !self.extensions.is_empty()
     }
 }
 
@@ -137,7 +142,7 @@ pub(super) const RETAIN: u8 = 0b0000_0100;
 pub(super) const PROPERTIES: u8 = 0b0000_1000;
 pub(super) const DEDUP: u8 = 0b0001_0000;
 pub(super) const RETAIN_ONLY: u8 = 0b0010_0000;
-/// A second byte of flags follows the deduplication fields.
+/// A second byte of flags follows the deduplication fields and the [`Extensions`].
 pub(super) const MORE: u8 = 0b0100_0000;
 /// The sender precedes the topic. Since data format 4. It does not affect the state, so it is no reason to [read](PublishHead::must_read) a batch.
 pub(super) const SENDER: u8 = 0b1000_0000;
@@ -192,6 +197,7 @@ impl Publish {
             original: None,
             condition: None,
             is_exempt: false,
+            extensions: Extensions::NONE,
             message,
         }
     }
@@ -212,6 +218,7 @@ impl Publish {
             original,
             condition,
             is_exempt,
+            extensions,
         } = *head;
         Self {
             client: client.clone(),
@@ -226,6 +233,7 @@ impl Publish {
             original,
             condition,
             is_exempt,
+            extensions,
             message,
         }
     }
@@ -279,6 +287,7 @@ impl Publish {
             original: self.original,
             condition: self.condition,
             is_exempt: self.is_exempt,
+            extensions: self.extensions,
         }
     }
 
@@ -306,9 +315,12 @@ impl Publish {
                 packet_id: read_packet_id(buf)?,
             }),
         };
-        let more = match flags & MORE {
-            0 => 0,
-            _ => read_u8(buf, "more publish flags")?,
+        let (extensions, more) = match flags & MORE {
+            0 => (Extensions::NONE, 0),
+            _ => (
+                Extensions::read_block(buf)?,
+                read_u8(buf, "more publish flags")?,
+            ),
         };
         let key = match more & KEY {
             0 => None,
@@ -359,6 +371,7 @@ impl Publish {
             original,
             condition,
             is_exempt: more & EXEMPT != 0,
+            extensions,
             message,
         })
     }
@@ -410,6 +423,7 @@ pub(super) fn put_until_payload(head: &PublishHead<'_>, message: &Message, out: 
         original,
         condition,
         is_exempt,
+        extensions,
     } = head;
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
     out.put_u8(PUBLISH);
@@ -429,6 +443,7 @@ pub(super) fn put_until_payload(head: &PublishHead<'_>, message: &Message, out: 
         out.put_u16_le(packet_id.number());
     }
     if head.has_more() {
+        extensions.put_block(out);
         out.put_u8(
             flag(key.is_some(), KEY)
                 | flag(owner.is_some(), OWNER)

@@ -52,6 +52,7 @@ fn records_survive_a_round_trip_and_no_prefix_is_taken_for_one() {
         original: None,
         condition: None,
         is_exempt: false,
+        extensions: Extensions::NONE,
     };
     let properties = MessageProperties {
         payload_format: Some(PayloadFormat::Utf8),
@@ -326,6 +327,7 @@ fn a_publish_is_stamped_in_place() {
         original: None,
         condition: None,
         is_exempt: false,
+        extensions: Extensions::NONE,
     };
     let mut out = BytesMut::new();
     publish.encode(&mut out);
@@ -336,6 +338,28 @@ fn a_publish_is_stamped_in_place() {
         Record::decode(&mut out.freeze()),
         Ok(Record::Publish(publish))
     );
+}
+
+#[test]
+fn the_extension_block_is_read_or_skipped_and_an_unknown_tag_is_refused() {
+    let message = Message::new(TopicName::from_static("a/b"), Bytes::from_static(b"text"));
+    let mut publish = Publish::from_broker(Arc::new(message));
+    let mut plain = BytesMut::new();
+    publish.encode(&mut plain);
+    publish.extensions.retained_stamp = Some(7);
+    publish.original = Some(3);
+    let mut extended = BytesMut::new();
+    publish.encode(&mut extended);
+
+    assert_eq!(Archived::of_record(&extended), Archived::of_record(&plain));
+    let record = Record::Publish(publish);
+    assert_eq!(record.version(), crate::Version(9));
+    round_trip(&record);
+    // The kind, the flags, the epoch, the time and the empty client id precede the block.
+    assert_eq!(extended[20..31], [0, 9, 1, 7, 0, 0, 0, 0, 0, 0, 0]);
+    extended[22] = u8::MAX;
+    let error = Record::decode(&mut extended.freeze()).unwrap_err();
+    assert_eq!(error.why, "unknown tag");
 }
 
 #[test]

@@ -218,8 +218,6 @@ impl Version {
 
 /// Release 0.7.0: data format 8.
 impl Version {
-    /// The newest format that this release reads and writes.
-    pub const NEWEST: Self = Self(8);
     /// A node that keeps crashing is set aside, and stays so when it restarts.
     pub const CRASH_LOOPS: Self = Self(8);
     /// A membership has the texts `data` and `private`, and its changes can have a condition.
@@ -254,4 +252,12 @@ impl Version {
     pub const STORED_QOS0: Self = Self(8);
     /// Partitions withdraw the push events of deleted messages.
     pub const WITHDRAWALS: Self = Self(8);
+}
+
+/// Release 0.8.0: data format 9.
+impl Version {
+    /// The newest format that this release reads and writes.
+    pub const NEWEST: Self = Self(9);
+    /// A write of a retained message has a stamp, which orders it among those of its topic.
+    pub const RETAINED_STAMPS: Self = Self(9);
 }

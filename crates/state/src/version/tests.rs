@@ -16,9 +16,9 @@ use crate::partition::{
     PartitionState,
 };
 use crate::{
-    Binding, ClientId, CloseKind, ClusterId, Cursor, Dedup, Epoch, Incarnation, Inflight, JoinId,
-    Laggard, LostTopic, NodeId, NodeIncarnation, PartitionId, Position, Publish, Record,
-    SessionProgress, ShareGroupId, ShareSession, Stage, StateMachine, StoredSubscription,
+    Binding, ClientId, CloseKind, ClusterId, Cursor, Dedup, Epoch, Extensions, Incarnation,
+    Inflight, JoinId, Laggard, LostTopic, NodeId, NodeIncarnation, PartitionId, Position, Publish,
+    Record, SessionProgress, ShareGroupId, ShareSession, Stage, StateMachine, StoredSubscription,
     StoredWill, Version,
 };
 
@@ -97,6 +97,7 @@ fn publish(qos: QoS, is_rich: bool) -> Record {
         original: None,
         condition: None,
         is_exempt: false,
+        extensions: Extensions::NONE,
     })
 }
 

@@ -9,7 +9,7 @@ use magpie_cluster::{
     AssignedMessage, Cluster, Config, Event, Handover, Readiness, Submission, Submitted, Tailed,
 };
 use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
-use magpie_state::{ClientId, EncodedRecords, Epoch, PartitionId, PublishHead, Reach};
+use magpie_state::{ClientId, EncodedRecords, Epoch, Extensions, PartitionId, PublishHead, Reach};
 use magpie_tests::{eventually, free_ports, scratch_dir};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -307,6 +307,7 @@ pub(crate) const fn head(client: &ClientId, epoch: Epoch) -> PublishHead<'_> {
         original: None,
         condition: None,
         is_exempt: false,
+        extensions: Extensions::NONE,
     }
 }
 

@@ -3,7 +3,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use magpie_codec::TopicFilter;
 use magpie_partitions::{Direct, ShareTarget};
-use magpie_state::{Epoch, NodeId, PublishHead, Reach, Record, encode_publish};
+use magpie_state::{Epoch, Extensions, NodeId, PublishHead, Reach, Record, encode_publish};
 
 /// No link reaches this sequence number. A higher one from a peer closes the link, so that counting cannot overflow.
 pub const NUMBER_MAX: u64 = u64::MAX / 2;
@@ -49,6 +49,7 @@ pub(crate) fn encode(message: &Direct, node: NodeId, plain: bool) -> Bytes {
         original: None,
         condition: None,
         is_exempt: false,
+        extensions: Extensions::NONE,
     };
     encode_publish(&head, &message.message, &mut out);
     out.freeze()

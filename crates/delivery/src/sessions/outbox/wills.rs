@@ -111,7 +111,7 @@ mod tests {
     use std::time::Duration;
 
     use magpie_codec::{Message, QoS, Text, TopicName};
-    use magpie_state::{ClientId, Epoch, PartitionId, Reach};
+    use magpie_state::{ClientId, Epoch, Extensions, PartitionId, Reach};
     use parking_lot::Mutex;
 
     use super::*;
@@ -130,6 +130,7 @@ mod tests {
             original: None,
             condition: Some(Condition::Permitted(Permit::Client, None)),
             is_exempt: false,
+            extensions: Extensions::NONE,
             message: Arc::new(Message {
                 topic: TopicName::from_static("will"),
                 payload: "gone".into(),

@@ -11,8 +11,8 @@ use super::{Effect, Sessions, cursors, key, tables};
 use crate::partition::events::EventKind;
 use crate::partition::memory::Headroom;
 use crate::{
-    ClientId, CloseKind, Condition, Epoch, Inflight, NodeIncarnation, Position, Publish, Reach,
-    SessionProgress, StoredWill, Version,
+    ClientId, CloseKind, Condition, Epoch, Extensions, Inflight, NodeIncarnation, Position,
+    Publish, Reach, SessionProgress, StoredWill, Version,
 };
 
 /// The most due sessions that one tick handles, to keep `apply` short. All replicas must use the same value.
@@ -535,6 +535,7 @@ fn encode_will(new: &NewConnection<'_>, stored: &StoredWill, version: Version) -
             .permit
             .map(|permit| Condition::Permitted(permit, stored.client_key)),
         is_exempt: stored.is_exempt,
+        extensions: Extensions::NONE,
     };
     let mut record = BytesMut::new();
     publish.encode(&mut record);

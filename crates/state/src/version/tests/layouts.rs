@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::of_record;
 use crate::partition::{PartitionAnswer, PartitionCommand, PartitionState, StoredSession};
-use crate::{DecodeError, Record, Row, StateMachine, TopicMembership};
+use crate::{DecodeError, Extensions, Record, Row, StateMachine, TopicMembership};
 
 /// One sample per line: its kind, its bytes in hexadecimal, and the `Debug` form of its value. A
 /// row has `key:value`, and the part of the state that it holds. Only the names may change.
@@ -21,6 +21,9 @@ fn pinned_bytes_keep_their_meaning() {
         } else {
             let bytes = Bytes::from(from_hex(hex));
             let found = read_and_write(kind, bytes.clone());
+            // The samples omit an empty extension block, whose `Debug` form grows with each field.
+            let empty = format!("extensions: {:?}, ", Extensions::NONE);
+            let found = found.map(|(meaning, bytes)| (meaning.replace(&empty, ""), bytes));
             assert_eq!(found, Ok((meaning.to_owned(), bytes)));
         }
     }
