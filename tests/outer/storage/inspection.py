@@ -3,10 +3,12 @@
 import re
 from pathlib import Path
 
+import packets
 from kit import programs
 from kit.api import Api, Json, path
+from kit.chats import device
 from kit.cluster import Node
-from report import wait_until
+from report import check, wait_until
 
 
 def history(api: Api, topic: str) -> list[Json]:
@@ -16,6 +18,16 @@ def history(api: Api, topic: str) -> list[Json]:
 
 def payloads(node: Node, topic: str) -> list[str]:
     return [message["payload"] for message in history(node.api, topic)]
+
+
+def accepts_token(node: Node, user: str, issued_s: int) -> bool:
+    """Whether a token with this `iat` logs in. It has not expired."""
+    try:
+        device(node, user, "token", version=5, claims={"iat": issued_s}).disconnect()
+    except packets.Closed as refusal:
+        check(str(refusal) == "CONNACK 0x86", f"a token gets {refusal}")
+        return False
+    return True
 
 
 def files_with(directory: Path, text: str) -> list[str]:

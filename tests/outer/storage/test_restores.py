@@ -6,8 +6,8 @@ import pytest
 
 from kit.api import path
 from kit.cluster import Cluster
-from storage.stored import features, format_7
-from storage.stored.sample import ANN, CHAT, JOBS, LOG, NAMES, SETTINGS, awaiting_will, mosquitto, publish_once, unpack
+from storage.stored import features, format_7, format_8
+from storage.stored.sample import ANN, CHAT, JOBS, LOG, NAMES, SETTINGS, SHORT_HOLD, awaiting_will, case, mosquitto, publish_once, unpack
 
 pytestmark = pytest.mark.default
 
@@ -16,13 +16,13 @@ BACKUPS = {
     "format-5": ["magpie.backup", "chain"],
     "format-6": ["magpie.backup", "chain", "awaiting"],
     "format-7": ["magpie.backup", "chain", "awaiting"],
+    "format-8": ["magpie.backup", "chain", "awaiting"],
 }
 
 
-@pytest.mark.parametrize(("name", "source"), [(name, source) for name in NAMES for source in ["directories", *BACKUPS.get(name, [])]])
+@pytest.mark.parametrize(("name", "source"), [case(name, source) for name in NAMES for source in ["directories", *BACKUPS.get(name, [])]])
 def test_all_is_restored(magpie, long, name, source):
-    # The samples are old, so a restore starts a clock hold, which would delay their scheduled messages.
-    cluster = Cluster(magpie, 1, settings=SETTINGS | {"cluster.clock_hold": "1s"}).with_chats()
+    cluster = Cluster(magpie, 1, settings=SETTINGS | SHORT_HOLD).with_chats()
     with cluster.keeping_home():
         home = cluster.home / "sample"
         home.mkdir()
@@ -34,6 +34,8 @@ def test_all_is_restored(magpie, long, name, source):
                 check_content(node, home)
             if long and (home / format_7.FILE).exists():
                 format_7.check_wills(node)
+            if long and (home / format_8.FILE).exists():
+                format_8.check_wills(node)
 
 
 @contextlib.contextmanager

@@ -21,7 +21,7 @@ from kit.mqtt.background import Recorder
 from kit.mqtt.blocking import Client
 from report import check, wait_until
 from storage.inspection import history, payloads
-from storage.stored import format_7
+from storage.stored import format_7, format_8
 from storage.stored.sample import DECADE_S, mosquitto
 
 TOPIC = "groups/42"
@@ -93,7 +93,7 @@ def make(node, home):
     node.ctl("api-key", "add", "job", "--scope", "backup")
     for text, delay_s in (("soon", 60), ("next year", 365 * 86_400)):
         node.api.publish(LATER, text, delay_s=delay_s)
-    due_ms = {it["payload"]: it["due_ms"] for it in node.api.get("/delayed")["messages"]}
+    due_ms = {it["payload"]: it["due_ms"] for it in node.api.get("/delayed", topic=LATER)["messages"]}
     (home / FORMAT_5).write_text(json.dumps({"ids": {**ids, "erased": erased}, "due_ms": due_ms}))
 
 
@@ -168,10 +168,12 @@ def check_stored(node, home, is_restored=False):
         assigned = json.loads((home / FORMAT_6).read_text())
         check_memberships(node, assigned["sync"], is_restored)
         check_erasures(node, assigned["announced"])
-        rates = {it["name"]: it["rate"] for it in node.api.get("/sinks")["sinks"]}
+        rates = {it["name"]: it["rate"] for it in node.api.get("/sinks")["sinks"] if it["name"] != format_8.SINK}
         check(rates == {"archive": None, "bridge": SINK_RATE}, f"the rates of the sinks are {rates}")
     if (home / format_7.FILE).exists():
         format_7.check_stored(node, home, is_restored)
+    if (home / format_8.FILE).exists():
+        format_8.check_stored(node, home, is_restored)
 
 
 def check_memberships(node, sync, is_restored):
@@ -229,7 +231,7 @@ def check_schedule(node, due_ms):
     """The sample ages, so the date decides which messages are due."""
     def is_on_time():
         future = {text: at for text, at in due_ms.items() if at > time.time() * 1000}
-        waiting = {it["payload"]: it["due_ms"] for it in node.api.get("/delayed")["messages"]}
+        waiting = {it["payload"]: it["due_ms"] for it in node.api.get("/delayed", topic=LATER)["messages"]}
         return waiting == future and payloads(node, LATER) == [text for text in due_ms if text not in future]
 
     wait_until("each scheduled message waits for its time, or is published once", 60, is_on_time, every=0.5)
@@ -249,6 +251,8 @@ def check_delivered(node, home):
     """Takes the member's queued messages and the backlogs of the sinks, and deletes a message."""
     if (home / FORMAT_6).exists():
         check_delete_of_scheduled(node, home)
+    if (home / format_8.FILE).exists():
+        format_8.check_delivered(node, home)
     queued = mosquitto("sub", node, "-q", "1", "-i", "member", "-c", *BEN, "-t", "none", "-C", str(len(KEPT)), "-W", "60")
     check(queued == KEPT, f"the member received {queued}")
     bodies = []

@@ -60,7 +60,7 @@ def make_rules(node: Node) -> None:
 def make_guild(node: Node, home: Path, guild: str) -> None:
     """Saves the ids that the release has assigned."""
     keyed = node.api.publish(f"quota/{guild}", LARGE, sender=f"max-{guild}", key=guild)
-    save(home, {guild: {"keyed": keyed, "markers": make_markers(node, guild), "erasures": make_erasures(node, guild)}})
+    save(home / FILE, {guild: {"keyed": keyed, "markers": make_markers(node, guild), "erasures": make_erasures(node, guild)}})
 
 
 def make_markers(node: Node, guild: str) -> list[str]:
@@ -106,7 +106,7 @@ def make(node: Node, home: Path) -> None:
     sync = node.api.chats("lou")["sync"]
     node.api.publish("brief")
     wait_until("the message leaves history", 60, lambda: not history(node.api, "brief"), every=0.5)
-    save(home, {"sync": sync, "dump": dump(node)})
+    save(home / FILE, {"sync": sync, "dump": dump(node)})
 
 
 def leave_wills(node: Node) -> None:
@@ -122,8 +122,7 @@ def leave_wills(node: Node) -> None:
     node.ctl("acl", "add", "deny", "publish", WILLS, "--client", "denied")
 
 
-def save(home: Path, values: Json) -> None:
-    file = home / FILE
+def save(file: Path, values: Json) -> None:
     file.write_text(json.dumps((json.loads(file.read_text()) if file.exists() else {}) | values))
 
 

@@ -4,6 +4,8 @@ import contextlib
 import tarfile
 from pathlib import Path
 
+import pytest
+
 import packets
 from kit import programs
 from kit.cluster import CALM, Cluster, Node
@@ -13,10 +15,14 @@ from report import check, wait_until
 SAMPLES = Path(__file__).with_name("samples")
 # The newest come first, because they have the most to check.
 NAMES = sorted((file.name.removesuffix(".tar.xz") for file in SAMPLES.glob("*.tar.xz")), reverse=True)
+# The default tier has time for four samples: the two newest, the first with a backup, and the first of all.
+DEFAULT_TIER = {*NAMES[:2], "format-4", "0.1.0"}
 # The nodes know each other by these ports. They are below those of the other suites, and of outgoing connections.
 CLUSTER_PORTS = (19881, 19882, 19883)
 DECADE_S = 3650 * 86_400
 SETTINGS = {"cluster.delayed": True, "cluster.erasure_record_age": f"{DECADE_S}s"}
+# The samples are old, so a start or a restore begins a clock hold, which would delay their scheduled messages.
+SHORT_HOLD = {"cluster.clock_hold": "1s"}
 WILL_DELAY_S = 30
 UNRELEASED_ID = 7
 CHAT = [f"message {number}" for number in range(20)]
@@ -29,7 +35,7 @@ class SampleCluster(Cluster):
     """Three nodes on the data directories in `home`."""
 
     def __init__(self, magpie: Path) -> None:
-        super().__init__(magpie, 3, CALM, SETTINGS | {"partitions": 8, "cluster.events": True})
+        super().__init__(magpie, 3, CALM, SETTINGS | SHORT_HOLD | {"partitions": 8, "cluster.events": True})
         self.with_chats()
         seeds = [f"127.0.0.1:{port}" for port in CLUSTER_PORTS]
         for node, address in zip(self.nodes, seeds, strict=True):
@@ -38,6 +44,11 @@ class SampleCluster(Cluster):
 
     def wait_ready(self, seconds: float = 120) -> float:
         return wait_until("all nodes are ready", seconds, lambda: all(node.is_ready() for node in self.nodes), every=0.25)
+
+
+def case(name: str, *parameters: object) -> object:
+    """Returns the parameters of a test of this sample, in the sample's tier."""
+    return pytest.param(name, *parameters, marks=() if name in DEFAULT_TIER else pytest.mark.long)
 
 
 def unpack(name, home):

@@ -13,7 +13,7 @@ import packets
 from kit import programs
 from kit.runner.isolation import CLONE_NEWNET, libc
 from storage.inspection import newest_format
-from storage.stored import features, format_7
+from storage.stored import features, format_7, format_8
 from storage.stored.sample import (
     ANN,
     CHAT,
@@ -23,6 +23,7 @@ from storage.stored.sample import (
     UNRELEASED_ID,
     SampleCluster,
     awaiting_will,
+    case,
     expect,
     mosquitto,
     persistent,
@@ -49,7 +50,7 @@ def results(request, magpie):
         pool.shutdown(wait=False, cancel_futures=True)
 
 
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize("name", [case(name) for name in NAMES])
 def test_all_is_found_and_delivered(results, name):
     results[name].result()
 
@@ -91,6 +92,8 @@ def check_sample(magpie, name, on_exit):
                 features.check_delivered(two, home)
         if (home / format_7.FILE).exists():
             format_7.check_wills(two)
+        if (home / format_8.FILE).exists():
+            format_8.check_wills(two)
 
 
 def check_sessions(cluster):
