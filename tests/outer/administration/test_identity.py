@@ -18,8 +18,6 @@ from kit import certificates, webhook
 from kit.certificates import Certificate
 from kit.cluster import CALM, Cluster, free_ports, variables
 from kit.mqtt.blocking import Client
-from report import wait_until
-from storage.rolling import released
 
 pytestmark = pytest.mark.default
 
@@ -170,41 +168,3 @@ def test_a_ban_of_a_key_warns_of_listeners_that_see_no_keys(magpie: Path) -> Non
         assert "does not apply on the listener balancer" in asked.ctl("ban", "add", f"key:{'a' * 64}").stderr
         assert asked.ctl_json("ban", "add", f"key:{'b' * 64}")["proxied_listeners"] == ["balancer"]
         assert asked.ctl("ban", "add", "user:meter").stderr == ""
-
-
-def test_the_new_state_waits_for_the_data_format_and_survives_a_restart(magpie: Path) -> None:
-    older = released.binary()
-    if older is None:
-        pytest.skip(released.MISSING)
-    if released.NAME != "0.6.0":
-        pytest.skip("the last release has bans of keys")
-    fleet = Fleet(Cluster(older, 1, CALM, BY_NAME))
-    node = fleet.node
-
-    def restart() -> None:
-        node.stop()
-        node.run_by(magpie, {})
-        node.start()
-        wait_until("the node is ready", 60, node.is_ready)
-
-    with fleet.cluster:
-        pump, thief = fleet.issue("pump"), fleet.issue("thief")
-        with fleet.connect(thief, "pump", version=4, clean=False):
-            pass
-        restart()
-        node.ctl("settings", "set", "auth.certificate_client_id", "true")
-        changes = (("ban", "add", "--certificate", thief.file), ("user", "add", "pump", "--no-password"))
-        for change in changes:
-            assert "needs data format 8" in fleet.error(*change)
-        with refused(0x87):
-            fleet.connect(pump, "pump")
-        with fleet.connect(thief, "thief", will=("gone", "bye", 1, False)) as old_format:
-            assert old_format.connack.code == 0, "a will is stored without its key"
-
-        node.ctl("upgrade")
-        for change in changes:
-            node.ctl(*change)
-        restart()
-        with fleet.connect(pump, "pump"), refused(0x8A):
-            fleet.connect(thief, "thief")
-        assert node.api.get("/users/pump")["no_password"]

@@ -17,7 +17,6 @@ import packets
 from kit.cluster import CALM, Cluster
 from kit.mqtt.blocking import Client
 from report import wait_until
-from storage.rolling import released
 
 pytestmark = pytest.mark.default
 
@@ -194,23 +193,3 @@ def test_a_ninth_tree_is_refused_until_one_is_closed(nodes):
         assert "too many topic trees are open" in nodes[1].api.call("GET", "/topic-tree?filter=none", status=503)["error"]
         trees[0].close()
         wait_until("another tree opens", 30, opens, every=0.5)
-
-
-@pytest.mark.long
-def test_a_node_of_the_last_release_is_reported_as_missing(magpie):
-    older = released.binary()
-    if older is None:
-        pytest.skip(released.MISSING)
-    if released.NAME != "0.6.0":
-        pytest.skip("the last release has these queries")
-    with Cluster(older, defaults=CALM) as cluster:
-        new, *old = cluster.nodes
-        new.stop()
-        new.run_by(magpie, {})
-        new.start()
-        wait_until("the upgraded node is ready", 60, new.is_ready)
-        with contextlib.closing(Tree(new, "#")) as tree, connect(new, "mixed") as client:
-            client.send(packets.publish("mixed", b"x"))
-            for missing in (tree.read(1)["missing"], new.api.get("/latency")["missing"]):
-                assert sorted(it["node"] for it in missing if "older version" in it["error"]) == [node.name for node in old]
-        assert tree.counts == {"mixed": 1}

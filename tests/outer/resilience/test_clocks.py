@@ -279,15 +279,13 @@ def test_tls_between_nodes_uses_cluster_time(magpie):
 @pytest.mark.timeout(3600)
 def test_a_wrong_clock_keeps_the_others_running_beside_the_last_release(magpie, baseline):
     cluster = Cluster(magpie, 3, STEADY)
-    new, old, other = cluster.nodes
+    new, old, _ = cluster.nodes
     old.run_by(baseline or released.binary() or pytest.skip(released.MISSING), {})
     clocks = Clocks(cluster)
     with cluster:
-        for wrong, right in ((old, new), (new, other)):
-            wait_until("it may stop", WITHIN_S, lambda node=right: is_stoppable(node))
+        for wrong in (old, new):
             clocks.set(60, wrong)
-            wait_until("it must stay", WITHIN_S, lambda node=right: "clock" in node.api.request("GET", "/stoppablez").text)
-            assert not is_stoppable(right)
-            assert new.is_ready() and other.is_ready()
+            await_alarms(cluster, "wrong_clock", wrong)
+            assert all(node.is_ready() for node in cluster.nodes)
             clocks.set(0, wrong)
-            cluster.wait_ready()
+            await_alarms(cluster, None)

@@ -1,7 +1,7 @@
 """Three nodes of 512 MiB, in which one client stores as much as they accept.
 
 The cluster must refuse it, and no node may be killed. A node restarts at the ceiling, and a higher limit ends the refusals.
-The data of the last release is kept, and meets no refusal if it took under 70 % of the limit.
+The data of release 0.6.0, which had no ceiling, is kept, and meets no refusal if it took under 70 % of the limit.
 The suite needs root and cgroups. The simulation checks in the default tier what is refused, and that nothing is lost.
 """
 
@@ -141,10 +141,10 @@ def test_the_limit_of_the_cgroup_overrides_a_higher_setting(magpie: Path) -> Non
 
 
 @contextlib.contextmanager
-def last_release(magpie: Path, baseline: Path | None, limit_bytes: int) -> Iterator[tuple[Cluster, cgroups.Cgroup]]:
+def without_ceiling(magpie: Path, limit_bytes: int) -> Iterator[tuple[Cluster, cgroups.Cgroup]]:
     """One node holds as many replicas as each of three."""
     cluster = Cluster(magpie, 1, defaults=CALM, settings=SETTINGS)
-    cluster.nodes[0].run_by(baseline or released.binary() or pytest.skip(released.MISSING), {})
+    cluster.nodes[0].run_by(released.binary("0.6.0") or pytest.skip(released.MISSING), {})
     with cgroups.limited(cluster, limit_bytes) as [group]:
         yield cluster, group
 
@@ -165,11 +165,11 @@ def upgrade(cluster: Cluster, group: cgroups.Cgroup) -> None:
 
 
 @pytest.mark.parametrize("load", [loads.retained, loads.tiny_retained, loads.long_topics, loads.backlog, loads.long_filters, loads.short_filters, loads.memberships])
-def test_data_under_70_percent_of_the_last_release_meets_no_refusal(magpie: Path, baseline: Path | None, load: Load) -> None:
-    with last_release(magpie, baseline, LIMIT) as (cluster, group):
+def test_data_under_70_percent_of_the_limit_meets_no_refusal(magpie: Path, load: Load) -> None:
+    with without_ceiling(magpie, LIMIT) as (cluster, group):
         [node] = cluster.nodes
         for codes in load(node, "before"):
-            # A limit of the last release may come first.
+            # A limit of that release may come first.
             if QUOTA_EXCEEDED in codes or group.used_bytes() >= 0.69 * LIMIT:
                 break
         upgrade(cluster, group)
@@ -177,8 +177,8 @@ def test_data_under_70_percent_of_the_last_release_meets_no_refusal(magpie: Path
             assert node.api.metric("magpie_memory_refusals_total") == 0
 
 
-def test_data_above_the_ceiling_is_kept(magpie: Path, baseline: Path | None) -> None:
-    with last_release(magpie, baseline, 2 * LIMIT) as (cluster, group):
+def test_data_above_the_ceiling_is_kept(magpie: Path) -> None:
+    with without_ceiling(magpie, 2 * LIMIT) as (cluster, group):
         [node] = cluster.nodes
         assert all(it == {0} for it in itertools.islice(loads.retained(node, "before"), 200))
         upgrade(cluster, group)

@@ -8,7 +8,7 @@ import json
 import packets
 from kit.api import path
 from kit.chats import ask, device, marker_path
-from kit.cluster import Cluster, Node
+from kit.cluster import Node
 from kit.mqtt.blocking import Client
 from report import check, wait_until
 from storage.inspection import history, payloads
@@ -33,12 +33,9 @@ scope = "read"
 """
 
 
-def verify(cluster: Cluster) -> None:
-    """Checks both directions between two releases, or one pair of nodes if all run the same."""
-    pairs = list(itertools.pairwise([*cluster.nodes, cluster.nodes[0]]))
-    for one, other in [(one, other) for one, other in pairs if one.magpie != other.magpie] or pairs[:1]:
-        for feature in (configuration, quota, markers, erasure, wills, takeover):
-            feature(one, other, next(NAMES))
+def verify(one: Node, other: Node) -> None:
+    for feature in (configuration, quota, markers, erasure, wills, takeover):
+        feature(one, other, next(NAMES))
 
 
 def configuration(one: Node, other: Node, name: str) -> None:

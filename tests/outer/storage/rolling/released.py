@@ -16,27 +16,33 @@ from pathlib import Path
 
 from kit import CACHE, ROOT, programs
 
-NAME, COMMIT = "0.6.0", "7e6aa0b51dfa91e1a0097e6f13b163a58171a18a"
-BINARY = CACHE / "released" / f"{NAME}-{COMMIT[:10]}" / "magpie"
-MISSING = f"this shallow clone does not have the last release; get it with `git fetch --depth 1 origin {COMMIT}`"
+NAME = "0.7.0"
+COMMITS = {
+    NAME: "92c806f6ceff56e0d2872d0c70bd57b089344f75",
+    # The suite `memory_ceiling` upgrades from the last release that had no ceiling.
+    "0.6.0": "7e6aa0b51dfa91e1a0097e6f13b163a58171a18a",
+}
+MISSING = f"this shallow clone does not have the release; get it with `git fetch --depth 1 origin {' '.join(COMMITS.values())}`"
 
 
-def binary() -> Path | None:
+def binary(name: str = NAME) -> Path | None:
     """Returns None in a shallow clone without the release. It waits for a build that another process has begun."""
-    BINARY.parent.mkdir(parents=True, exist_ok=True)
-    with BINARY.with_name("lock").open("w") as lock:
+    commit = COMMITS[name]
+    built = CACHE / "released" / f"{name}-{commit[:10]}" / "magpie"
+    built.parent.mkdir(parents=True, exist_ok=True)
+    with built.with_name("lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not BINARY.exists():
-            has_commit = programs.run(["git", "cat-file", "-e", COMMIT], cwd=ROOT, code=None).returncode == 0
+        if not built.exists():
+            has_commit = programs.run(["git", "cat-file", "-e", commit], cwd=ROOT, code=None).returncode == 0
             if not has_commit and programs.output(["git", "rev-parse", "--is-shallow-repository"], cwd=ROOT).strip() == "true":
                 return None
-            with tempfile.TemporaryDirectory(prefix="building-", dir=BINARY.parent) as home:
-                build(Path(home))
-    return BINARY
+            with tempfile.TemporaryDirectory(prefix="building-", dir=built.parent) as home:
+                build(commit, Path(home), built)
+    return built
 
 
-def build(home: Path) -> None:
-    programs.run(["git", "archive", "--output", home / "sources.tar", COMMIT], cwd=ROOT)
+def build(commit: str, home: Path, to: Path) -> None:
+    programs.run(["git", "archive", "--output", home / "sources.tar", commit], cwd=ROOT)
     programs.run(["tar", "-xf", "sources.tar"], cwd=home)
     copy_libraries(home / "target/debug")
     copy_profiles(home / "Cargo.toml")
@@ -46,7 +52,7 @@ def build(home: Path) -> None:
     command = [os.environ.get("CARGO", "cargo"), "test", "--locked", "--workspace", "--no-run", "--test", "empty"]
     subprocess.run(command, cwd=home, env=os.environ | {"CARGO_TARGET_DIR": f"{home}/target", "CARGO_INCREMENTAL": "0"}, check=True)
     # An interrupted build leaves no partial binary.
-    (home / "target/debug/magpie").rename(BINARY)
+    (home / "target/debug/magpie").rename(to)
 
 
 def copy_profiles(manifest: Path) -> None:

@@ -1,10 +1,12 @@
 """The upgrade from the last release, stage by stage."""
 
+import itertools
+
 import pytest
 
 from durable import show, trial
 from kit.cluster import STEADY, Cluster
-from storage.rolling import format_7, released, stages
+from storage.rolling import format_7, format_8, released, stages
 from storage.stored.sample import SETTINGS
 
 pytestmark = [pytest.mark.default, pytest.mark.debug, pytest.mark.story]
@@ -17,7 +19,7 @@ def release(baseline):
 
 @pytest.fixture(scope="module")
 def rig(release, magpie, long, random, seed):
-    with Cluster(release, 3, {} if long else STEADY, SETTINGS).with_chats() as cluster:
+    with Cluster(release, 3, {} if long else STEADY, SETTINGS | format_8.SETTINGS).with_chats() as cluster:
         rig = stages.Upgrade(cluster, magpie, random, seed, slowdown=1 if long else 4)
         yield rig
         rig.stop()
@@ -87,8 +89,12 @@ class TestStage:
     def test_the_memberships_are_whole(self, rig, stage):
         rig.memberships.change_and_verify()
 
-    def test_the_features_of_format_7_work_across_nodes(self, rig, stage):
-        format_7.verify(rig.cluster)
+    @pytest.mark.parametrize("features", [format_7, format_8], ids=["format 7", "format 8"])
+    def test_the_features_work_across_nodes(self, rig, stage, features):
+        """Checks both directions between two releases, or one pair of nodes if all run the same."""
+        pairs = list(itertools.pairwise([*rig.cluster.nodes, rig.cluster.nodes[0]]))
+        for one, other in [(one, other) for one, other in pairs if one.magpie != other.magpie] or pairs[:1]:
+            features.verify(one, other)
 
 
 def test_the_backlog_of_all_versions_arrives(rig):
