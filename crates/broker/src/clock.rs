@@ -7,10 +7,14 @@ use magpie_codec::Message;
 use magpie_inbox::Now;
 
 pub(crate) fn now(clock: &Clock) -> Now {
-    let instant = Instant::now();
+    now_at(clock, Instant::now())
+}
+
+/// As [`now`], for a caller that has just read the monotonic clock.
+pub(crate) fn now_at(clock: &Clock, instant: Instant) -> Now {
     Now {
         instant,
-        wall_ms: clock.earlier_ms_at(instant),
+        wall_ms: clock.later().ms(),
     }
 }
 

@@ -288,14 +288,14 @@ impl Leader<'_> {
         let trimmed =
             || Position::end_of(self.group.with_state(PartitionState::trimmed)).clamp(after, upto);
         let (before, history) = (trimmed(), &self.push.history);
-        let now_ms = self.push.partitions.clock.earlier_ms();
+        let now = self.push.partitions.clock.later();
         let source = (self.partition, self.group.applied());
-        let reading = round.read_history(history, source, after, before, now_ms);
+        let reading = round.read_history(history, source, after, before, now);
         tokio::time::timeout(self.push.config.publish_deadline, reading)
             .await
             .ok()??;
         let end = round
-            .read(index, &self.push.filters, after, upto, now_ms)
+            .read(index, &self.push.filters, after, upto, now)
             .await?;
         // Otherwise the log was trimmed meanwhile, and both sources may have left out a message.
         (round.member_filters.is_empty() || trimmed() == before).then_some(end)
@@ -328,7 +328,7 @@ impl Leader<'_> {
         let bytes_max = self.push.step_bytes_max();
         loop {
             self.lag
-                .set([partitions.clock.earlier_ms().saturating_sub(oldest_ms) / 1000]);
+                .set([partitions.clock.later_ms().saturating_sub(oldest_ms) / 1000]);
             let (is_current, has_room) = self.group.with_state(|state| {
                 let is_current = state.push_cursor() == Some(&cursor);
                 (is_current, state.can_emit_events())
@@ -362,7 +362,7 @@ impl Leader<'_> {
             };
             page.retain_notified(rest);
             let policy = Arc::clone(&self.push.access.policy().borrow());
-            page.retain_permitted(&policy, partitions.clock.earlier_ms());
+            page.retain_permitted(&policy, self.push.access.ban_time_ms());
             let mark = self.push.control.mark();
             let previews = self.previews(rest, &page, read_at).await;
             let events = event::compose(self.partition, mark, rest, page, &previews, bytes_max);

@@ -227,11 +227,12 @@ impl Keeper {
     /// The readings after the last review.
     #[must_use]
     pub fn readings(&self) -> Readings {
-        if let Some(Time { first, second, .. }) = self.time {
+        if let Some(time) = self.time {
             return Readings {
-                first,
-                second,
+                first: time.first,
+                second: time.second,
                 is_agreed: true,
+                held_since_us: time.held_since_us(),
             };
         }
         // A timestamp that is too early would let its message expire once the time is known.
@@ -241,6 +242,7 @@ impl Keeper {
             first: saved.map_or(self.system, |it| self.likeliest_clock(it)),
             second: saved.or_else(latest_clock).unwrap_or(self.system),
             is_agreed: false,
+            held_since_us: None,
         }
     }
 

@@ -1,4 +1,5 @@
-//! Cluster time: the time on which a majority of the nodes' system clocks agree. See ADR 64.
+//! Cluster time: the time on which a majority of the nodes' system clocks agree. See ADRs 64
+//! and 83.
 //!
 //! Each node has two readings. The *first* follows the majority at once. The *second* follows a
 //! jump of the first only after a hold, because the jump may be a mistake that is corrected.
@@ -9,9 +10,11 @@
 mod clock;
 mod interval;
 mod keeper;
+mod reading;
 mod sample;
 
 pub use clock::{Clock, Readings};
 pub use interval::Interval;
 pub use keeper::{Keeper, Round, Saved, Standing};
+pub use reading::{DueTime, Earlier, Later};
 pub use sample::{Report, Sample};

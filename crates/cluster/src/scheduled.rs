@@ -13,10 +13,10 @@ use magpie_chats::memberships::TopicMemberships;
 use magpie_control::{Access, ControlGroup, ControlPlane};
 use magpie_delivery::sessions::Sessions;
 use magpie_failpoint::Size;
-use magpie_partitions::Partitions;
 use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_partitions::replica_task::{Partition, uncancelled};
 use magpie_partitions::stream::Done;
+use magpie_partitions::{DueTime, Partitions};
 use magpie_state::partition::{PartitionState, Scheduled};
 use magpie_state::{Condition, PartitionId, Position, Publish, Record, ScheduleRecord};
 use magpie_storage::{Log, Space};
@@ -29,6 +29,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// The most messages in one batch. It also ends with the message that reaches the size.
 const BATCH_MESSAGES: Size<usize> = Size::new(512, "sink page", 2);
 const BATCH_BYTES: usize = 256 << 10;
+/// During a hold, one look passes at most this many messages that wait for its end.
+const VISITS_MAX: Size<usize> = Size::new(8192, "sink page", 2);
 
 const GAUGES: [&str; 2] = ["magpie_delayed_messages", "magpie_delayed_bytes"];
 
@@ -76,14 +78,15 @@ impl Scheduler {
                 .until(|state| state.schedule().size().messages > 0)
                 .await;
             let gauges = LeaderGauges::new(partition, &GAUGES);
+            let mut search = Search::default();
             while let Some(size) =
                 Some(group.with_state(|it| it.schedule().size())).filter(|it| it.messages > 0)
             {
                 gauges.set([size.messages, size.bytes]);
                 magpie_task::tick(LOOK_EVERY).await;
-                let now_ms = self.partitions.clock.earlier_ms();
+                let time = self.partitions.clock.due_time();
                 while self.log.space() == Space::Ok {
-                    let due = group.with_state(|state| due(state, now_ms));
+                    let due = group.with_state(|state| search.next_batch(state, time));
                     if due.is_empty() || self.publish(partition, due).await.is_none() {
                         break;
                     }
@@ -158,18 +161,46 @@ impl Scheduler {
     }
 }
 
-/// The next batch.
-fn due(state: &PartitionState, now_ms: u64) -> Vec<(Position, Scheduled)> {
+/// Finds the messages that are due. During a hold, those that were scheduled since the jump lie
+/// among any number of older ones that must wait, so the search proceeds in steps.
+#[derive(Default)]
+struct Search {
+    /// The due time and the position after which the next step begins.
+    after: (u64, Position),
+}
+
+impl Search {
+    fn next_batch(&mut self, state: &PartitionState, time: DueTime) -> Vec<(Position, Scheduled)> {
+        let all = state.schedule().after(Default::default());
+        let due = batch(all.take_while(|(_, it)| it.due_ms <= time.all_upto_ms()));
+        if !due.is_empty() {
+            return due;
+        }
+        let rest = state.schedule().after(self.after);
+        let rest = rest.take_while(|(_, it)| it.due_ms <= time.some_upto_ms());
+        let step = Vec::from_iter(rest.take(VISITS_MAX.get()));
+        let is_due = |it: &Scheduled| time.is_due(it.parts().published_ms, it.due_ms);
+        let due = batch(step.iter().copied().filter(|(_, it)| is_due(it)));
+        magpie_failpoint::case!(
+            "a message becomes due by the later reading",
+            !due.is_empty()
+        );
+        if due.is_empty() {
+            let last = step.get(VISITS_MAX.get() - 1);
+            self.after = last.map_or_else(Default::default, |(at, it)| (it.due_ms, *at));
+        }
+        due
+    }
+}
+
+/// The first of these messages that fit into one batch.
+fn batch<'a>(due: impl Iterator<Item = (Position, &'a Scheduled)>) -> Vec<(Position, Scheduled)> {
     let mut bytes = 0;
-    let due = state
-        .schedule()
-        .after(Default::default())
-        .take_while(|(_, it)| {
-            let fits = bytes < BATCH_BYTES;
-            bytes += it.record.len();
-            fits && it.due_ms <= now_ms
-        });
-    due.take(BATCH_MESSAGES.get())
-        .map(|(at, it)| (at, it.clone()))
-        .collect()
+    let fitting = due.take_while(|(_, it)| {
+        let fits = bytes < BATCH_BYTES;
+        bytes += it.record.len();
+        fits
+    });
+    let fitting = fitting.take(BATCH_MESSAGES.get());
+    fitting.map(|(at, it)| (at, it.clone())).collect()
 }

@@ -13,7 +13,7 @@ use magpie_archive::sinks::Sinks;
 use magpie_chats::memberships::TopicMemberships;
 use magpie_chats::push;
 use magpie_control::identity_file::{IdentityFile, check_log, check_required_cluster};
-use magpie_control::{ControlParts, ControlPlane};
+use magpie_control::{ControlParts, ControlPlane, Timekeeper};
 use magpie_delivery::direct::forwarder::Forwarder;
 use magpie_delivery::qos0::Qos0Buffers;
 use magpie_delivery::queued::Queued;
@@ -25,7 +25,7 @@ use magpie_delivery::tail::Feeds;
 use magpie_dial::TcpListener;
 use magpie_partitions::interface::group_ids::CONTROL;
 use magpie_partitions::interface::status::fatal_switch::FatalSwitch;
-use magpie_partitions::{Clock, Partitions, clock, proto};
+use magpie_partitions::{Partitions, clock, proto};
 use magpie_raft::Stores;
 use magpie_rpc::{Channels, Directory, Guard, Identity, MESSAGE_BYTES_MAX, NodeTls, Secret};
 use magpie_state::control::Settings;
@@ -104,7 +104,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
             ))
         })?;
 
-    let clock = Clock::default();
+    let clock = Timekeeper::new_clock();
     let load_tls = |files| NodeTls::load(files, clock.clone());
     let tls = match config.tls.clone().map(load_tls).transpose() {
         Ok(tls) => tls,

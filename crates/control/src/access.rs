@@ -42,7 +42,7 @@ pub struct Access {
 impl Access {
     /// The time by which bans end, in Unix milliseconds.
     pub fn ban_time_ms(&self) -> u64 {
-        self.node.groups.clock().earlier_ms()
+        self.node.groups.clock().earlier().ms()
     }
 
     /// Resolves when [`policy`](Self::policy) has every change that was committed more than `age_max` before this call. It asks the control group at
@@ -95,7 +95,7 @@ impl Access {
         }
         // This is read before the clock, so none of its revocations is newer than those readings.
         let policy = Arc::clone(&self.policy.borrow());
-        let earlier_ms = clock.earlier_ms();
+        let earlier_ms = clock.earlier().ms();
         let later_ms = clock.later_ms();
         let is_needed = policy.tables().has_untidy_revocations(earlier_ms, later_ms);
         is_needed.then(|| Change::TidyRevocations {

@@ -55,6 +55,12 @@ pub(crate) enum TimeObjection {
 }
 
 impl Timekeeper {
+    /// The clock for a starting node. It is the system clock until the timekeeper is opened.
+    #[must_use]
+    pub fn new_clock() -> Clock {
+        Clock::counting_sleep(magpie_platform::time::since_boot)
+    }
+
     /// Reads the saved time. From now on, `clock` has no agreed time until [`run`](Self::run) finds one.
     pub(crate) async fn open(control: &ControlGroup, tls: Option<Arc<NodeTls>>) -> Self {
         let node = control.node.clone();
@@ -130,6 +136,7 @@ impl Timekeeper {
         drop(known);
         self.node.groups.set_time_pending(self.standing().is_none());
         log_changes(before, now);
+        magpie_failpoint::case!("a start begins a hold", !before.is_agreed && now.is_held());
         if (before.is_agreed, before.is_held()) != (now.is_agreed, now.is_held()) {
             self.changed.notify_one();
         }
@@ -236,7 +243,7 @@ fn log_changes(before: Standing, now: Standing) {
     }
     match (before.is_held(), now.is_held()) {
         (false, true) => {
-            tracing::warn!(target: LOG, jump_ms = now.held_jump_ms, "cluster time has jumped; expiry and scheduled messages follow after cluster.clock_hold");
+            tracing::warn!(target: LOG, jump_ms = now.held_jump_ms, "cluster time has jumped; expired messages are hidden, and are deleted after cluster.clock_hold");
         }
         (true, false) => tracing::info!(target: LOG, "the hold of cluster time has ended"),
         _ => {}

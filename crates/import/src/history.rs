@@ -82,7 +82,7 @@ impl History {
                 origin,
                 "messages that expire at once, being older than their rule's \"for_s\"",
             );
-        } else if draft.archived().has_expired(self.now_ms) {
+        } else if (draft.archived().expires_ms()).is_some_and(|at| at <= self.now_ms) {
             findings.warn(origin, "messages that expire at once by their \"expiry_s\"");
         }
     }

@@ -66,7 +66,7 @@ impl Grant {
 pub struct Now {
     /// The monotonic clock, which the session uses.
     pub instant: Instant,
-    /// The earlier reading of cluster time, in Unix milliseconds, by which messages expire.
+    /// The later reading of cluster time, in Unix milliseconds, by which messages expire.
     pub wall_ms: u64,
 }
 

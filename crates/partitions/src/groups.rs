@@ -79,8 +79,8 @@ impl Groups {
         self.inner.is_time_pending.send_replace(is_pending);
     }
 
-    /// Resolves when that wait is over. Until then nothing has expired by the [clock](Self::clock),
-    /// so whatever hands out messages calls this first.
+    /// Resolves when that wait is over. Until then the [clock](Self::clock) may be that of one
+    /// machine, so whatever hands out messages calls this first.
     pub async fn await_time(&self) {
         let is_pending = &self.inner.is_time_pending;
         if *is_pending.borrow() {

@@ -4,4 +4,5 @@ pub mod disk;
 pub mod memory;
 pub mod net;
 pub mod process;
+pub mod time;
 pub mod usage;

@@ -7,4 +7,5 @@ pub mod memory;
 pub mod net;
 pub mod process;
 mod sysctl;
+pub mod time;
 pub mod usage;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::{disk, net, usage};
+use crate::{disk, net, time, usage};
 
 #[test]
 fn only_allocating_extends_a_file() {
@@ -54,6 +54,15 @@ fn a_close_is_seen_behind_unread_bytes() {
         };
         assert!((0..3000).any(is_closed), "{linger:?}");
     }
+}
+
+#[test]
+fn the_time_since_boot_is_not_behind_the_monotonic_clock() {
+    let before = time::since_boot();
+    let start = std::time::Instant::now();
+    sleep(Duration::from_millis(2));
+    let awake = start.elapsed();
+    assert!(time::since_boot() >= before + awake);
 }
 
 /// Each system counts in its own unit.

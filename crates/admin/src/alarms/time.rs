@@ -19,12 +19,12 @@ pub(crate) fn of_time(node: &str, standing: Standing, hold: Duration) -> Vec<Ala
         raise(Kind::WrongClock, Severity::Warning, text);
     }
     if !standing.is_agreed {
-        let text = "finds no majority of clocks that agree within 5 s, so it expires nothing and neither accepts nor publishes scheduled messages: check the time synchronization (NTP) of all nodes";
+        let text = "finds no majority of clocks that agree within 5 s, so it deletes no expired message, and neither accepts nor publishes scheduled messages: check the time synchronization (NTP) of all nodes";
         raise(Kind::ClockHold, Severity::Critical, text.to_owned());
     } else if standing.is_held() {
         let jump = describe(standing.held_jump_ms, "forward", "back");
         let text = format!(
-            "has seen the time jump {jump}, or all nodes were stopped. Until cluster.clock_hold has passed, expiry and scheduled messages use the earlier time: if the clocks are wrong, correct them before that. If they are right, a cluster.clock_hold of 0s ends the wait"
+            "has seen the time jump {jump}, or all nodes were stopped. Until cluster.clock_hold has passed, expired messages are hidden but not deleted, and messages that were scheduled before wait: if the clocks are wrong, correct them before that. If they are right, a cluster.clock_hold of 0s ends the wait"
         );
         raise(Kind::ClockHold, Severity::Critical, text);
     } else if hold.is_zero() {

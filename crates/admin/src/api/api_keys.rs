@@ -198,8 +198,7 @@ async fn whoami(
 impl NewApiKey {
     fn check(self, secret: &str, clock: &Clock) -> Result<magpie_access::ApiKey, ApiError> {
         let invalid = |field: &str, what: &str| ApiError::bad_request(&what).field(field);
-        let instant = std::time::Instant::now();
-        let now_ms = clock.ms_at(instant);
+        let now_ms = clock.now_ms();
         let (field, expires_ms) = match (self.for_s, self.expires_ms) {
             (Some(_), Some(_)) => {
                 let what = "give either for_s or expires_ms, not both";
@@ -217,7 +216,7 @@ impl NewApiKey {
             scope: self.scope.parse().map_err(|what| invalid("scope", what))?,
             topics: self.topics,
             // Adding a key deletes those that have expired by this time.
-            created_ms: clock.earlier_ms_at(instant),
+            created_ms: clock.earlier().ms().min(now_ms),
             expires_ms,
         };
         match key.problem() {

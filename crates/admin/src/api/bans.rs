@@ -95,7 +95,7 @@ async fn list(
     let policy = state.policy()?;
     let bans = policy.tables().bans_after(after.as_ref(), limit + 1);
     let next = (bans.len() > limit).then(|| bans[limit - 1].0.to_string());
-    let now = state.clock().earlier_ms();
+    let now = state.clock().earlier().ms();
     let rows = bans.into_iter().take(limit);
     let rows = rows.filter(|(_, ban)| ban.holds(now));
     Ok(Json(BanList {
@@ -127,7 +127,7 @@ async fn add(
     let change = Change::AddBan {
         target,
         ban,
-        now_ms: clock.earlier_ms(),
+        now_ms: clock.earlier().ms(),
     };
     state.change_access(change).await?;
     let details = json!({ "reason": row.reason, "for_s": new.for_s, "until_ms": until_ms });
@@ -140,7 +140,7 @@ async fn remove(
 ) -> Result<StatusCode, ApiError> {
     let change = Change::RemoveBan {
         target: target(&text)?,
-        now_ms: state.clock().earlier_ms(),
+        now_ms: state.clock().earlier().ms(),
     };
     let changed = state.change_access(change).await?;
     changed

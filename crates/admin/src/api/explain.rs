@@ -127,7 +127,7 @@ async fn explain(
     let ban = policy.name_ban(
         &subject.client_id,
         subject.username.as_deref(),
-        state.clock().earlier_ms(),
+        state.clock().earlier().ms(),
     );
     let obstacle = match login {
         _ if ban.is_some() => Some("the user or the client id is banned"),

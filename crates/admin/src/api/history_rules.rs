@@ -394,7 +394,7 @@ pub(super) async fn gap_warnings(
 fn expired_ms(cluster: &Cluster, rule: &magpie_state::HistoryRule) -> u64 {
     cluster
         .clock
-        .earlier_ms()
+        .later_ms()
         .saturating_sub(rule.retention_s.saturating_mul(1000))
 }
 

@@ -273,7 +273,7 @@ fn describe() {
 fn describe_node() {
     describe_gauge!(
         "magpie_clock_agreed",
-        "1 once this node has cluster time. Until then, it expires nothing and publishes no scheduled message."
+        "1 once this node has cluster time. Until then, it deletes no expired message and publishes no scheduled message."
     );
     describe_gauge!(
         "magpie_clock_offset_seconds",

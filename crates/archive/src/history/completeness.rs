@@ -2,7 +2,7 @@
 
 use magpie_codec::TopicFilter;
 use magpie_history::{Entry, Span};
-use magpie_partitions::proto;
+use magpie_partitions::{Later, proto};
 use magpie_state::partition::{HistoryExtent, HistoryGap};
 use magpie_state::{HistoryRule, Position};
 
@@ -51,12 +51,12 @@ pub(crate) const fn expired_ms(rule: &HistoryRule, now_ms: u64) -> u64 {
 }
 
 impl RuleSeries {
-    /// Whether the rule keeps an entry of history at `now_ms`. The entry may come from the files of
+    /// Whether the rule keeps an entry of history at `now`. The entry may come from the files of
     /// another rule.
-    pub(crate) fn keeps(&self, entry: &Entry<'_>, topic: &str, now_ms: u64) -> bool {
+    pub(crate) fn keeps(&self, entry: &Entry<'_>, topic: &str, now: Later) -> bool {
         let index = Position(entry.position).index();
         index > self.extent.floor.index
-            && entry.time_ms >= expired_ms(&self.rule, now_ms)
+            && entry.time_ms >= expired_ms(&self.rule, now.ms())
             && (!archived_of(entry).is_qos0() || self.qos0.contains(index))
             && self.rule.filter.matches_text(topic)
     }

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use magpie_partitions::Earlier;
 use magpie_partitions::replica_task::{Partition, propose, rounds, uncancelled};
 use magpie_state::partition::{HistoryCommand, HistoryExtent, PartitionCommand};
 use magpie_state::{HistoryRule, HistoryRules, PartitionId, Version};
@@ -92,7 +93,7 @@ impl HistoryTasks {
         let RuleSeries {
             mut extent, series, ..
         } = rules.find(|it| it.rule.id == rule.id)?;
-        let (view, expired_ms) = (series.view(), expired_ms(rule, self.expired_until_ms()?));
+        let (view, expired_ms) = (series.view(), droppable_ms(rule, self.expired_until()?));
         let is_over_budget = drop_runs(
             &view,
             &mut extent,
@@ -113,12 +114,12 @@ impl HistoryTasks {
         let Some(archive) = Archive::of(&self.partitions.groups, partition) else {
             return;
         };
-        let now_ms = self.partitions.clock.earlier_ms();
+        let now = self.partitions.clock.earlier();
         for mut it in archive.dated_rules().await.unwrap_or_default() {
             let is_over_budget = drop_runs(
                 &it.series.view(),
                 &mut it.extent,
-                expired_ms(&it.rule, now_ms),
+                droppable_ms(&it.rule, now),
                 self.share_of(it.rule.bytes_max),
             );
             self.commit_floor(group, it.rule.id, &it.extent, is_over_budget)
@@ -160,11 +161,16 @@ impl HistoryTasks {
         .await
     }
 
-    /// The time up to which readers may have seen messages expire. While it is unknown, a longer
-    /// period must wait, or it would bring those messages back.
-    fn expired_until_ms(&self) -> Option<u64> {
-        let now_ms = self.partitions.clock.earlier_ms_unless_set_back();
-        magpie_failpoint::case!("expiry meets a clock that was set back", now_ms.is_none());
-        now_ms
+    /// The time up to which the old period drops messages. While it is set back or unknown, a longer
+    /// period must wait, or it would bring back messages that readers have seen expire.
+    fn expired_until(&self) -> Option<Earlier> {
+        let now = self.partitions.clock.earlier_unless_set_back();
+        magpie_failpoint::case!("expiry meets a clock that was set back", now.is_none());
+        now
     }
+}
+
+/// The time before which the messages of a rule may be destroyed.
+const fn droppable_ms(rule: &HistoryRule, now: Earlier) -> u64 {
+    expired_ms(rule, now.ms())
 }

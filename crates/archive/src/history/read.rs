@@ -12,7 +12,7 @@ use magpie_history::{
 use magpie_partitions::groups::Groups;
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_partitions::query::{RetryPause, unavailable};
-use magpie_partitions::{Error, proto};
+use magpie_partitions::{Earlier, Error, Later, proto};
 use magpie_state::{LogMessage, NodeId, PartitionId, Position};
 use tokio::time::timeout;
 use tonic::Status;
@@ -75,6 +75,9 @@ pub struct HistorySelection {
     /// For a chat list: leaves out quiet and QoS 0 messages, and ends after a few that are left out. Every replica knows this and the next fields from data
     /// format 5 on.
     pub is_for_chats: bool,
+    /// For a delete or an erasure: includes the messages that have expired only by a held jump of
+    /// the clocks, because its correction would bring them back.
+    pub is_for_erasure: bool,
     /// Leaves out the messages of this user.
     pub except_sender: Option<Text>,
     /// Only the edits of the message at this position, or that scheduled message after its publication.
@@ -141,6 +144,7 @@ impl HistorySelection {
             windows: vec![HistoryWindow::ALL],
             rules: Vec::new(),
             is_for_chats: false,
+            is_for_erasure: false,
             except_sender: None,
             edits_of: None,
             mentions_of: None,
@@ -148,6 +152,15 @@ impl HistorySelection {
             accepts_awaited: false,
             only_sender: None,
             kinds: MessageKinds::default(),
+        }
+    }
+
+    /// The oldest `limit` messages of a topic, [for an erasure](Self::is_for_erasure).
+    #[must_use]
+    pub fn for_erasure(topic: &TopicName, limit: u32) -> Self {
+        Self {
+            is_for_erasure: true,
+            ..Self::new(topic.clone().into(), limit)
         }
     }
 
@@ -171,6 +184,7 @@ impl HistorySelection {
             windows: self.windows.iter().map(HistoryWindow::encode).collect(),
             rules: self.rules.clone(),
             is_for_chats: self.is_for_chats,
+            is_for_erasure: self.is_for_erasure,
             except_sender: self.except_sender.as_deref().map(str::to_owned),
             only_sender: self.only_sender.as_deref().map(str::to_owned),
             edits_of: self.edits_of.map(|it| it.0),
@@ -333,13 +347,15 @@ async fn serve(
     groups.await_time().await;
     let rules = archive.dated_rules().await.map_err(unavailable)?;
     let awaited = archive.awaited();
-    let now_ms = groups.clock().earlier_ms();
+    let later = groups.clock().later();
+    let earlier = groups.clock().earlier();
     let read = move || {
         let mut reader = Reader {
             rules,
             awaited,
             upto: Position::end_of(request.index).0,
-            now_ms,
+            later,
+            earlier,
             bytes_left: REPLY_BYTES_MAX,
         };
         request
@@ -358,7 +374,8 @@ struct Reader {
     /// Holes up to this position await a backup.
     awaited: u64,
     upto: u64,
-    now_ms: u64,
+    later: Later,
+    earlier: Earlier,
     bytes_left: usize,
 }
 
@@ -371,6 +388,11 @@ impl Reader {
             .ok()
             .filter(|it| it.is_exact() || !wanted.is_newest_first);
         let filter = filter.ok_or(magpie_history::Error::Malformed)?;
+        let now = if wanted.is_for_erasure {
+            self.earlier.for_erasure()
+        } else {
+            self.later
+        };
         let mut rules: Vec<_> = self
             .rules
             .iter()
@@ -388,13 +410,13 @@ impl Reader {
         let of_rules = rules.iter().map(|it| {
             (
                 &it.rule.filter,
-                Completeness::of_rule(&it.rule, &it.extent, self.now_ms),
+                Completeness::of_rule(&it.rule, &it.extent, now.ms()),
             )
         });
         let of_rules: Vec<_> = of_rules.collect();
         let asked = rules.iter().zip(&of_rules).take(wanted.rules.len());
         let ranges = asked
-            .map(|(it, (_, of_rule))| of_rule.range(&it.rule, self.now_ms))
+            .map(|(it, (_, of_rule))| of_rule.range(&it.rule, now.ms()))
             .collect();
         let Some(mut completeness) = Completeness::of_filter(&filter, &of_rules) else {
             return Ok(proto::HistoryPage::default());
@@ -407,9 +429,8 @@ impl Reader {
                     .any(|it| it.contains(Position(entry.position), entry.time_ms))
                 && filter.matches_text(topic)
         };
-        let is_kept = |entry: &Entry<'_>, topic: &str| {
-            rules.iter().any(|it| it.keeps(entry, topic, self.now_ms))
-        };
+        let is_kept =
+            |entry: &Entry<'_>, topic: &str| rules.iter().any(|it| it.keeps(entry, topic, now));
         let (mut block, mut count, mut visits) = (BlockWriter::default(), 0, 0);
         let kinds = MessageKinds::of(wanted);
         let is_search = wanted.skips_ordinary || kinds.is_filter();
@@ -450,7 +471,7 @@ impl Reader {
                     None if wanted.skips_ordinary => !archived.may_amend(),
                     None => wanted.is_for_chats && (archived.is_quiet() || archived.is_qos0()),
                 };
-                let has_expired = archived.has_expired(self.now_ms);
+                let has_expired = now.has_passed(archived.expires_ms());
                 if (wanted.is_for_chats || is_left_out)
                     && topic.is_some_and(|topic| is_kept(it, topic))
                 {

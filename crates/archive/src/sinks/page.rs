@@ -112,7 +112,7 @@ impl PageReader {
 
     /// All of history is one window, because merged runs may be large, and a part of one costs as much to read as the whole.
     fn read_history(&self, start: u64, from_ms: u64) -> Result<Page, Error> {
-        let (filters, now_ms) = (&self.outlet.filters, self.outlet.clock.earlier_ms());
+        let (filters, now) = (&self.outlet.filters, self.outlet.clock.later());
         let mut rules = self.archive.rules();
         rules.retain(|it| filters.iter().any(|filter| it.rule.filter.overlaps(filter)));
         let views: Vec<View> = rules.iter().map(|it| it.series.view()).collect();
@@ -120,7 +120,7 @@ impl PageReader {
             let topic = std::str::from_utf8(entry.topic).unwrap_or_default();
             (self.outlet.sink.stores_qos0 || !archived_of(entry).is_qos0())
                 && filters.iter().any(|it| it.matches_text(topic))
-                && rules.iter().any(|it| it.keeps(entry, topic, now_ms))
+                && rules.iter().any(|it| it.keeps(entry, topic, now))
         };
         let selection = Selection {
             topics: match &filters[..] {
@@ -161,14 +161,12 @@ impl PageReader {
             positions: Vec::new(),
             window: (*done, upto),
         };
-        let (events_max, now_ms) = (
-            PAGE_MESSAGES.get().next_multiple_of(self.batch_max),
-            self.outlet.clock.earlier_ms(),
-        );
+        let events_max = PAGE_MESSAGES.get().next_multiple_of(self.batch_max);
+        let now = self.outlet.clock.later();
         let (mut bytes, mut visits) = (0, 0);
         let end = scan(views, selection, |found| {
             let entry = found.entry().filter(&is_wanted);
-            let due = entry.filter(|it| !archived_of(it).has_expired(now_ms));
+            let due = entry.filter(|it| !now.has_passed(archived_of(it).expires_ms()));
             match due.map(|entry| self.event_of(&entry)) {
                 Some(Err(error)) => return ControlFlow::Break(Err(error)),
                 Some(Ok(event)) if !dead_letter::is_from(&self.outlet.sink, &event.message) => {

@@ -80,7 +80,7 @@ pub(crate) async fn collect(handle: &Sinks) -> Vec<SinkStatus> {
         return Vec::new();
     }
     let replies = join_all((0..partitions).map(|partition| report(handle, partition))).await;
-    let now_ms = handle.partitions.clock.earlier_ms();
+    let now_ms = handle.partitions.clock.later_ms();
     let status_of = |sink: Sink| {
         let reported = replies.iter().flatten().flat_map(|reply| &reply.sinks);
         let parts: Vec<_> = reported.filter(|it| it.id == sink.id).collect();

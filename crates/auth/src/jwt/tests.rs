@@ -501,6 +501,7 @@ async fn a_token_is_judged_by_the_first_reading_of_cluster_time() {
         first: NOW_S * 1_000_000,
         second: 0,
         is_agreed: true,
+        held_since_us: None,
     });
     let config = AuthConfig {
         jwt_leeway: Duration::from_secs(1000),

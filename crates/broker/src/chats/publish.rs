@@ -166,9 +166,9 @@ impl Claim {
         editor: Editor<'_>,
     ) -> Result<Option<Verified>, Refusal> {
         let (topic, named) = (&message.topic, Position(self.amendment.original));
-        let read = history.stored(topic, named).await;
-        let mut page = read.map_err(|_| UNREADABLE)?;
         let is_edit = self.amendment.kind == AmendmentKind::Edit;
+        let read = history.stored(topic, named, !is_edit).await;
+        let mut page = read.map_err(|_| UNREADABLE)?;
         let Copies {
             original, edits, ..
         } = match page.messages.pop() {

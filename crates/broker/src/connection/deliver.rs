@@ -11,6 +11,7 @@ use magpie_session::Delivery;
 use magpie_state::{Position, Version};
 
 use super::{Driver, memory};
+use crate::clock;
 use crate::memory::Pressure;
 
 impl Driver {
@@ -24,6 +25,7 @@ impl Driver {
         {
             return has_any;
         }
+        let mut time = None;
         while self.end.is_none()
             && !self.write_failed
             && self.out.can_deliver(&self.node)
@@ -57,6 +59,13 @@ impl Driver {
                     self.finish_delivery(delivery.token);
                 }
                 continue;
+            }
+            if delivery.expires_at.is_some()
+                && let Some(stamp) = delivery.message.stamp
+            {
+                // The message may have waited through a sleep of the machine or a jump of the clocks.
+                let time = time.get_or_insert_with(|| clock::now_at(&self.node.cluster.clock, now));
+                delivery.expires_at = time.expiry_of(&delivery.message, stamp.published_ms());
             }
             if !delivery.subscription_ids.is_empty() && self.can_record_copies() {
                 if self.splits(&delivery) {

@@ -88,11 +88,11 @@ impl Leader<'_> {
             let progress = state.pending_erasures().progress();
             (state.erasures().clone(), progress.last_forgotten <= read_at)
         });
-        let now_ms = self.push.partitions.clock.earlier_ms();
+        let now = self.push.partitions.clock.later();
         for (position, summary) in described {
             let edit = previews.0.get(&position).and_then(Option::as_ref);
             let is_gone = summary.is_hidden(&erasures, summary.sender.as_ref(), position)
-                || summary.expires_ms.is_some_and(|at| at <= now_ms)
+                || now.has_passed(summary.expires_ms)
                 || edit.is_some_and(|it| {
                     summary.is_hidden(&erasures, it.sender.as_ref(), it.position)
                 });

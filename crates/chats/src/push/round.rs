@@ -8,6 +8,7 @@ use magpie_archive::history::History;
 use magpie_archive::history::read::{HISTORY_LIMIT_MAX, HistorySelection};
 use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
 use magpie_failpoint::Size;
+use magpie_partitions::Later;
 use magpie_partitions::index::PartitionIndex;
 use magpie_partitions::proto::Recipient;
 use magpie_state::partition::{NewestMessage, OpenRound};
@@ -186,7 +187,7 @@ impl Round {
         (partition, applied): (PartitionId, u64),
         after: Position,
         upto: Position,
-        now_ms: u64,
+        now: Later,
     ) -> Option<()> {
         let filters = if after < upto {
             self.member_filters.clone()
@@ -213,7 +214,7 @@ impl Round {
                             published_ms: stored.published_ms,
                             ..Publish::from_broker(stored.message)
                         };
-                        self.add(stored.position, &publish, now_ms);
+                        self.add(stored.position, &publish, now);
                     }
                 }
                 selection.after = page.next;
@@ -237,7 +238,7 @@ impl Round {
         filters: &[TopicFilter],
         mut after: Position,
         upto: Position,
-        now_ms: u64,
+        now: Later,
     ) -> Option<Position> {
         while after < upto {
             let fetched = index.fetch(filters, after, READ_BYTES.get()).await.ok()?;
@@ -247,7 +248,7 @@ impl Round {
                     break;
                 }
                 if !self.has_from_history(position, &publish.message.topic) {
-                    self.add(position, &publish, now_ms);
+                    self.add(position, &publish, now);
                 }
                 if self.is_full() && position >= self.history_upto {
                     return Some(position);
@@ -273,16 +274,14 @@ impl Round {
     }
 
     /// Adds the next message, unless it is quiet, an edit or a delete, or has expired. Copies what it keeps, so that the buffer of the read is freed.
-    pub(super) fn add(&mut self, position: Position, publish: &Publish, now_ms: u64) {
+    pub(super) fn add(&mut self, position: Position, publish: &Publish, now: Later) {
         let is_quiet = self.skips_quiet
             && publish
                 .message
                 .properties
                 .as_ref()
                 .is_some_and(|it| it.is_quiet());
-        if is_quiet
-            || publish.message.amendment().is_some()
-            || publish.expires_ms().is_some_and(|at| at <= now_ms)
+        if is_quiet || publish.message.amendment().is_some() || now.has_passed(publish.expires_ms())
         {
             return;
         }

@@ -2,7 +2,7 @@ use magpie_codec::{
     ClusterMark, MENTION_PROPERTY, MENTIONS_MAX, Message, MessageId, MessageProperties, QoS,
     TopicName,
 };
-use magpie_partitions::proto;
+use magpie_partitions::{Later, proto};
 use magpie_state::{Epoch, Extensions, Publish, Reach};
 use serde_json::{Value, json};
 
@@ -11,6 +11,7 @@ use super::*;
 
 const MARK: ClusterMark = ClusterMark::new(7 << 108);
 const HERE: PartitionId = PartitionId(3);
+const NOW: Later = Later::fixed(3000);
 
 fn publish(topic: &str, publisher: &'static str, payload: &[u8], expiry_s: Option<u32>) -> Publish {
     Publish {
@@ -44,7 +45,7 @@ fn publish(topic: &str, publisher: &'static str, payload: &[u8], expiry_s: Optio
 fn round_of(preview_bytes: usize, messages: &[Publish]) -> Round {
     let mut round = Round::new(preview_bytes, false);
     for (position, message) in (1..).zip(messages) {
-        round.add(Position(position), message, 3000);
+        round.add(Position(position), message, NOW);
     }
     round
 }
@@ -217,7 +218,7 @@ fn a_resumed_round_skips_what_is_published() {
 fn the_memory_of_a_round_follows_its_topics() {
     let (mut round, payload) = (Round::new(4096, false), [0; 4096]);
     let mut add = |topic: &str| {
-        round.add(Position(1), &publish(topic, "phone", &payload, None), 0);
+        round.add(Position(1), &publish(topic, "phone", &payload, None), NOW);
         round.is_full()
     };
     assert!(!(0..10_000).any(|_| add("a")));
@@ -262,7 +263,7 @@ fn the_sender_of_the_newest_message_is_told_of_the_one_before() {
     for (position, sender) in (1..).zip(["ben", "ann", "ben", "ben"]) {
         let mut message = publish("chat/1", "", b"x", None);
         Arc::make_mut(&mut message.message).sender = Some(Text::from_static(sender));
-        round.add(Position(position), &message, 3000);
+        round.add(Position(position), &message, NOW);
     }
     let page = Page::merge(vec![reply(&[(0, "ann"), (0, "ben")], false)], 1).expect("complete");
     let events = compose(&round.remaining(None).0, page, usize::MAX);
@@ -282,7 +283,7 @@ fn round_of_mentions(lists: impl IntoIterator<Item = Vec<String>>) -> Round {
     round.member_filters = vec!["chat/#".try_into().expect("a filter")];
     round.keeps_mentions = true;
     for (position, users) in (1..).zip(lists) {
-        round.add(Position(position), &mention("ann", users), 3000);
+        round.add(Position(position), &mention("ann", users), NOW);
     }
     round
 }
@@ -344,8 +345,8 @@ fn the_mentions_of_a_message_and_of_a_round_are_limited() {
 fn a_sender_at_the_limit_does_not_suppress_the_mentions_of_others() {
     let invented = |at| Vec::from_iter((0..MENTIONS_MAX).map(|it| format!("{at}-{it}")));
     let mut round = round_of_mentions((0..300).map(invented));
-    round.add(Position(301), &mention("ann", vec!["cy".into()]), 3000);
-    round.add(Position(302), &mention("ben", vec!["dan".into()]), 3000);
+    round.add(Position(301), &mention("ann", vec!["cy".into()]), NOW);
+    round.add(Position(302), &mention("ben", vec!["dan".into()]), NOW);
     let (summaries, _) = round.remaining(None);
     let members = reply(&[(0, "cy"), (0, "dan")], false).recipients;
     let mentions = members.iter().map(|it| summaries[0].mention_of(it));

@@ -109,6 +109,10 @@ impl Time {
         }
     }
 
+    pub(super) fn held_since_us(&self) -> Option<i64> {
+        self.hold.map(|it| it.since_us)
+    }
+
     pub(super) fn held_for_us(&self, now_us: i64) -> Option<i64> {
         self.hold.map(|it| now_us - it.since_us)
     }

@@ -50,7 +50,7 @@ impl Eraser {
         let mut done_ms = 0;
         loop {
             magpie_task::tick(LOOK_FOR_EXPIRED_EVERY).await;
-            let until_ms = config.expiry_period_at(self.partitions.clock.earlier_ms());
+            let until_ms = config.expiry_period_at(self.partitions.clock.earlier());
             // Without an agreed time, both are 0.
             if until_ms == done_ms || !self.control.allows(Version::EXPIRY_ERASURE) {
                 continue;

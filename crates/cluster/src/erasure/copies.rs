@@ -85,7 +85,7 @@ impl Eraser {
         let mut versions = [HistorySelection {
             above,
             edits_of: Some(position),
-            ..HistorySelection::new(topic.clone().into(), EDITS_MAX)
+            ..HistorySelection::for_erasure(topic, EDITS_MAX)
         }];
         loop {
             let pages = self
@@ -146,7 +146,7 @@ impl Eraser {
         let stored = HistorySelection {
             above: Position(position.0.saturating_sub(1)),
             upto: position,
-            ..HistorySelection::new(topic.clone().into(), 1)
+            ..HistorySelection::for_erasure(topic, 1)
         };
         let mut pages = self
             .history
@@ -192,10 +192,10 @@ async fn serve(
     }
     let retained = group.with_state(|state| state.retained().matching(&filter, None, 1));
     let mut all = Vec::from_iter(retained.into_iter().map(|it| (it.position, it.publish)));
-    let now_ms = groups.clock().earlier_ms();
+    let now = groups.clock().earlier().for_erasure();
     let is_copy = |(at, it): &(Position, Publish)| {
         let is_version = it.message.edits().or_else(|| it.message.scheduled()) == Some(position.0);
-        (*at == position || is_version) && it.expires_ms().is_none_or(|it| it > now_ms)
+        (*at == position || is_version) && !now.has_passed(it.expires_ms())
     };
     all.retain(is_copy);
     let (index, filters) = (groups.index(partition).ok_or_else(no_replica)?, [filter]);

@@ -152,7 +152,7 @@ impl<'a> Announcement<'a> {
     ) -> Result<Option<Publish>, Error> {
         let following = [HistorySelection {
             above: at,
-            ..HistorySelection::new(topic.clone().into(), CHECKED_MAX)
+            ..HistorySelection::for_erasure(topic, CHECKED_MAX)
         }];
         let pages = self.eraser.history.read(self.partition, &following).await?;
         let mut published = pages.iter().flat_map(|it| &it.messages);

@@ -34,7 +34,7 @@ impl Eraser {
                 self.unsaved_percent(&group),
             ]);
             magpie_task::tick(TRIM_EVERY).await;
-            let now_ms = self.partitions.clock.earlier_ms();
+            let now_ms = self.partitions.clock.earlier().ms();
             let settings = self.partitions.config.settings.get();
             let age_ms = u64::try_from(settings.erasure_record_age.as_millis()).unwrap_or(u64::MAX);
             let limits = RecordLimits {

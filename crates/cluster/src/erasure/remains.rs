@@ -52,7 +52,7 @@ impl Eraser {
             above: Position(original.0.saturating_sub(1)),
             upto: original,
             only_count: true,
-            ..HistorySelection::new(topic.clone().into(), 1)
+            ..HistorySelection::for_erasure(topic, 1)
         }];
         let page = self.history.read(partition, &stored).await?.pop();
         let Some(page) = page.filter(|it| it.count > 0) else {

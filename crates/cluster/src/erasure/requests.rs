@@ -136,7 +136,7 @@ impl Eraser {
                 Vec::from_iter(self.partitions.all()),
                 Erasure::Leftovers { is_urgent: true },
             );
-            let until_ms = self.partitions.clock.earlier_ms();
+            let until_ms = self.partitions.clock.earlier().ms();
             if self.control.allows(Version::EXPIRY_ERASURE) && until_ms > 0 {
                 self.commit_erasure(&partitions, &Erasure::Expired { until_ms }, until_ms)
                     .await?;

@@ -287,7 +287,7 @@ impl Retention {
             &evictor,
             &index,
             &undelivered_query,
-            self.partitions.clock.earlier_ms(),
+            self.partitions.clock.earlier(),
             is_swept,
         )
         .await;

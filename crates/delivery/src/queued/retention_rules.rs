@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use magpie_codec::TopicFilter;
-use magpie_partitions::Config;
 use magpie_partitions::index::{PartitionIndex, Waiting};
+use magpie_partitions::{Config, Earlier};
 use magpie_state::PartitionId;
 use magpie_state::partition::PartitionCommand;
 
@@ -35,14 +35,14 @@ pub(super) async fn enforce(
     evictor: &Eviction,
     index: &PartitionIndex,
     query: &UndeliveredQuery<'_>,
-    now_ms: u64,
+    now: Earlier,
     is_swept: bool,
 ) -> Option<()> {
     for rule in rules(&evictor.config, evictor.partition, evictor.partitions) {
         let filter = rule.filter.as_ref();
         if let Some(age) = rule.age {
             let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-            let upto = index.published_by(now_ms.saturating_sub(age_ms));
+            let upto = index.published_by(now.ms().saturating_sub(age_ms));
             let old = index.oldest_kept_of(filter, upto, MESSAGES_MAX, TOPICS_MAX);
             evict(evictor, &old.await.ok()?, Limit::Age).await?;
         }

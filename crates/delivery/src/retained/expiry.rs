@@ -22,7 +22,7 @@ pub(crate) async fn lead(
             .until(|it| it.retained().next_expiry_ms().is_some())
             .await;
         magpie_task::tick(LOOK_EVERY).await;
-        let now_ms = clock.earlier_ms();
+        let now_ms = clock.earlier().ms();
         while control.allows(Version::RETAINED_EXPIRY)
             && group
                 .with_state(|it| it.retained().next_expiry_ms())

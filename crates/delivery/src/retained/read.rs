@@ -13,7 +13,7 @@ use magpie_partitions::query::{
     LARGE_BYTES_MIN, LargeReads, ReadContext, here_or_leader, partition_id, topic_filters,
 };
 use magpie_partitions::replica_task::Partition;
-use magpie_partitions::{Error, proto};
+use magpie_partitions::{Error, Later, proto};
 use magpie_state::partition::{PartitionState, Retained};
 use magpie_state::{LogMessage, PartitionId, Position, Publish, Reach};
 use tonic::Status;
@@ -90,7 +90,7 @@ pub(crate) async fn read_page(
     let late = Error::NotProposed("reading a partition's retained messages timed out");
     let page = here_or_leader(context, here, leader, late).await?;
     asking.groups.await_time().await;
-    Ok(page.into_items(partition, asking.groups.clock().earlier_ms()))
+    Ok(page.into_items(partition, asking.groups.clock().later()))
 }
 
 /// See [`Retained::has_none`](super::Retained::has_none).
@@ -223,10 +223,10 @@ impl Page {
         page
     }
 
-    fn into_items(self, partition: PartitionId, now_ms: u64) -> RetainedPage {
+    fn into_items(self, partition: PartitionId, now: Later) -> RetainedPage {
         let found = self.messages.len();
         let messages = self.messages.into_iter();
-        let alive = messages.filter(|(_, publish)| !has_expired(publish, now_ms));
+        let alive = messages.filter(|(_, publish)| !now.has_passed(publish.expires_ms()));
         let items: Vec<RetainedItem> = alive
             .map(|(position, publish)| RetainedItem {
                 is_direct: publish.reach == Reach::RetainedOnly,
@@ -275,11 +275,6 @@ impl Page {
             },
         })
     }
-}
-
-/// Whether the Message Expiry Interval has passed [MQTT-3.3.2-5].
-fn has_expired(publish: &Publish, now_ms: u64) -> bool {
-    publish.expires_ms().is_some_and(|at| at <= now_ms)
 }
 
 #[cfg(test)]
@@ -360,7 +355,7 @@ mod tests {
         ];
         let reply = Page::cut(found).into_reply(true);
         let page = Page::from_reply(PartitionId(0), reply, &LargeReads::default()).unwrap();
-        let page = page.into_items(PartitionId(0), magpie_failpoint::wall_ms());
+        let page = page.into_items(PartitionId(0), magpie_partitions::Clock::default().later());
         let items = page.items.iter().map(|it| &it.item);
         let topics: Vec<_> = items.map(|item| item.message.topic.as_str()).collect();
         // The second was published in 1970.

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use magpie_clock::Clock;
+use magpie_clock::{Clock, Earlier};
 use magpie_state::partition::{ERASURE_BYTES_MAX, PartitionState, PendingErasure};
 use magpie_state::{Erasure, Position};
 
@@ -31,7 +31,8 @@ impl Config {
     }
 
     /// The start of the expiry period that contains a time.
-    pub fn expiry_period_at(&self, time_ms: u64) -> u64 {
+    pub fn expiry_period_at(&self, now: Earlier) -> u64 {
+        let time_ms = now.ms();
         time_ms - time_ms % self.expiry_period_ms()
     }
 
@@ -65,7 +66,8 @@ impl Config {
         let overdue = |at_ms: Option<u64>, deadline| {
             at_ms.map_or(0, |it| {
                 clock
-                    .earlier_ms()
+                    .earlier()
+                    .ms()
                     .saturating_sub(it)
                     .saturating_sub(2 * half_ms(deadline))
             })

@@ -38,9 +38,10 @@ pub struct ClusterSettings {
     /// until it has kept up for five times this time. `magpie_will_waits_failed_total` counts the timeouts.
     #[serde(with = "humantime_serde")]
     pub will_wait: Duration,
-    /// How long expiry, scheduled messages and the end of bans keep to the old time after most
-    /// clocks have jumped by more than 5s, or after all nodes were stopped for longer than
-    /// this. A jump that is corrected within this time deletes nothing. 0s ends a hold, and raises an alarm until it is changed back.
+    /// How long the deletion of expired data, the messages that were scheduled before, and the end
+    /// of bans wait after most clocks have jumped by more than 5s, or after all nodes were stopped
+    /// for longer than this. Expired messages are hidden at once. A jump that is corrected within
+    /// this time deletes nothing. 0s ends a hold, and raises an alarm until it is changed back.
     #[serde(with = "humantime_serde")]
     pub clock_hold: Duration,
     /// Bytes of log retained per Raft group for slow readers, beyond what replication needs. Older messages that sessions still need are stored

@@ -95,7 +95,7 @@ fn properties(event: &Event, bridge: &Bridge) -> Box<MessageProperties> {
     let mut properties = event.message.properties.clone().unwrap_or_default();
     if let Some(seconds) = &mut properties.expiry_interval_s {
         // [MQTT-3.3.2-6]
-        let waited_s = bridge.clock.earlier_ms().saturating_sub(event.published_ms) / 1000;
+        let waited_s = bridge.clock.later_ms().saturating_sub(event.published_ms) / 1000;
         *seconds = seconds
             .saturating_sub(waited_s.try_into().unwrap_or(u32::MAX))
             .max(1);

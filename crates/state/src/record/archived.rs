@@ -121,12 +121,6 @@ impl<'a> Archived<'a> {
         self.flags & QOS_MASK == QoS::AtMostOnce as u8
     }
 
-    /// Whether its Message Expiry Interval has passed [MQTT-3.3.2-5].
-    #[must_use]
-    pub fn has_expired(&self, now_ms: u64) -> bool {
-        self.expires_ms().is_some_and(|at| at <= now_ms)
-    }
-
     /// When its Message Expiry Interval ends, in Unix milliseconds.
     #[must_use]
     pub fn expires_ms(&self) -> Option<u64> {

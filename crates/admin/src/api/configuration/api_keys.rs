@@ -106,7 +106,7 @@ fn key_of(
         // Adding a key deletes those that have expired by this time.
         created_ms: known
             .filter(|it| it.hash == hash)
-            .map_or_else(|| clock.earlier_ms(), |it| it.created_ms),
+            .map_or_else(|| clock.earlier().ms(), |it| it.created_ms),
         hash,
         scope: declared.scope,
         topics: declared.topics,

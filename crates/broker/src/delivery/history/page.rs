@@ -73,7 +73,7 @@ impl Reader {
         let found = async {
             let partition = self.cluster.partition_of(topic);
             let page = self
-                .stored(topic, self.position(id, partition, "id")?)
+                .stored(topic, self.position(id, partition, "id")?, false)
                 .await?;
             page.floor.ok_or_else(Failure::no_history)?;
             Ok(page
@@ -91,8 +91,10 @@ impl Reader {
         &self,
         topic: &TopicName,
         position: Position,
+        is_for_erasure: bool,
     ) -> Result<HistoryPage, Failure> {
         let selection = HistorySelection {
+            is_for_erasure,
             above: Position(position.0.saturating_sub(1)),
             upto: position,
             ..self.select(topic, vec![HistoryWindow::ALL], 1)?

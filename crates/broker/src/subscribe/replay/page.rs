@@ -151,12 +151,7 @@ fn range_of(cluster: &Cluster, rule: &HistoryRule, page: &HistoryPage) -> Option
     Some(HistoryRange {
         rule: rule.id,
         above,
-        from_ms: floor_ms.min(
-            cluster
-                .clock
-                .earlier_ms()
-                .saturating_sub(retention_ms(rule)),
-        ),
+        from_ms: floor_ms.min(cluster.clock.later_ms().saturating_sub(retention_ms(rule))),
         gaps: Vec::new(),
     })
 }

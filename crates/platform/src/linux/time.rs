@@ -1,0 +1,10 @@
+//! The monotonic clock that continues while the machine sleeps.
+
+use std::time::Duration;
+
+/// The time since the machine has started, including its sleep. It has the rate of
+/// [`Instant`](std::time::Instant), which stands still during a sleep.
+#[must_use]
+pub fn since_boot() -> Duration {
+    crate::clock::read(libc::CLOCK_BOOTTIME)
+}
