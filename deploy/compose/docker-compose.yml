@@ -1,7 +1,7 @@
 # Three or five nodes behind a load balancer: `docker compose up`, or `docker-compose up`. See docs/guides/compose.md.
-# MQTT clients connect to port 1883 of this host, browsers to ws://HOST:8083/mqtt. The dashboard is at http://127.0.0.1:9883/.
+# MQTT clients connect to 127.0.0.1:1883, browsers to ws://127.0.0.1:8083/mqtt. The dashboard is at http://127.0.0.1:9883/.
 # Settings go into .env (see .env.example), and ./cluster grows, shrinks, restarts and upgrades the cluster.
-# Anonymous access is enabled. For authentication and TLS, see secure.yml.
+# Anonymous access is enabled, so only this machine can connect. For other machines, see secure.yml, which adds authentication and TLS.
 
 x-after-permissions: &after-permissions
   depends_on:
@@ -25,7 +25,7 @@ services:
     extends: {file: services.yml, service: node5}
   balancer:
     <<: *after-permissions
-    extends: {file: services.yml, service: balancer}
+    extends: {file: services.yml, service: "balancer-if-anonymous-${MAGPIE_ALLOW_ANONYMOUS:-true}"}
   permissions:
     extends: {file: services.yml, service: permissions}
 

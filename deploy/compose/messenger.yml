@@ -65,7 +65,7 @@ services:
     extends: {file: services.yml, service: node5}
 
   balancer:
-    extends: {file: services.yml, service: balancer}
+    extends: {file: services.yml, service: "balancer-if-anonymous-${MAGPIE_ALLOW_ANONYMOUS:-true}"}
     depends_on:
       permissions: {condition: service_completed_successfully}
 

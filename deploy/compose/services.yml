@@ -20,6 +20,7 @@ services:
       MAGPIE_PROXY_PROTOCOL: "true"
       MAGPIE_MQTT_PLAIN_LISTEN: 0.0.0.0:1884
       MAGPIE_WS_LISTEN: 0.0.0.0:8083
+      ANONYMOUS_ADDRESS: ${ANONYMOUS_ADDRESS:-}
       # An older name of MAGPIE_AUTH__JWT_AUDIENCE.
       JWT_AUDIENCE: ${JWT_AUDIENCE:-}
     volumes:
@@ -125,10 +126,20 @@ services:
       MQTT_INSIDE: "1883"
       WEBSOCKET_INSIDE: "8083"
     volumes: ["./haproxy.cfg:/etc/haproxy/haproxy.cfg:ro"]
+    ports: ["127.0.0.1:${HTTP_PORT:-9883}:9883"]
+
+  # The value of MAGPIE_ALLOW_ANONYMOUS selects one of these two, because Compose 1 has no conditions.
+  balancer-if-anonymous-true:
+    extends: {service: balancer}
+    ports:
+      - "${ANONYMOUS_ADDRESS:-127.0.0.1}:${MQTT_PORT:-1883}:1883"
+      - "${ANONYMOUS_ADDRESS:-127.0.0.1}:${WS_PORT:-8083}:8083"
+
+  balancer-if-anonymous-false:
+    extends: {service: balancer}
     ports:
       - "${MQTT_PORT:-1883}:1883"
       - "${WS_PORT:-8083}:8083"
-      - "127.0.0.1:${HTTP_PORT:-9883}:9883"
 
   # The containers run as other users than the owner of this clone. Under a umask such as 027, they could not read the files that they
   # mount from it. These files are in git and hold no secrets.

@@ -33,11 +33,15 @@ impl Rules<'_> {
         if self.origins.is_empty() {
             return !self.is_loopback || is_local(origin);
         }
-        self.origins
-            .iter()
-            .any(|it| it.eq_ignore_ascii_case(origin))
+        self.origins.iter().any(|it| match it.as_str() {
+            LOCAL_ORIGINS => is_local(origin),
+            allowed => allowed.eq_ignore_ascii_case(origin),
+        })
     }
 }
+
+/// This entry of [`Rules::origins`] stands for all pages that the browser's own machine serves.
+pub const LOCAL_ORIGINS: &str = "local";
 
 /// Whether the origin is this machine: a loopback address or `localhost`.
 fn is_local(origin: &str) -> bool {

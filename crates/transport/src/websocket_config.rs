@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use magpie_config::Problem;
-use magpie_framing::upgrade::Rules;
+use magpie_framing::upgrade::{LOCAL_ORIGINS, Rules};
 use serde::{Deserialize, Serialize};
 
 use crate::network::TrustedNetwork;
@@ -14,8 +14,8 @@ use crate::network::TrustedNetwork;
 pub struct WebSocketConfig {
     /// URL path of the WebSocket endpoint, as in `ws://HOST:PORT/mqtt`.
     pub path: String,
-    /// Origins of the web pages that may connect, as in `["https://app.example.com"]`. An empty list allows all origins, but on a loopback listener
-    /// only pages from this machine. Clients that send no `Origin` header, as is usual outside browsers, are not checked.
+    /// Origins of the web pages that may connect, as in `["https://app.example.com"]`. The entry `local` allows the pages on `localhost` and
+    /// loopback addresses. An empty list allows all origins, but on a loopback listener only those pages. Clients that send no `Origin` header, as is usual outside browsers, are not checked.
     #[serde(deserialize_with = "magpie_config::list")]
     pub origins: Vec<String>,
     /// Addresses or CIDR networks of HTTP proxies, as in `["10.0.0.0/24"]`. On their connections, the client's address is the rightmost one in
@@ -67,8 +67,9 @@ impl WebSocketConfig {
             let host = origin.split_once("://").map(|(_, host)| host);
             check(
                 "origins",
-                host.is_some_and(|host| !host.is_empty() && !host.contains('/')),
-                "must be like https://app.example.com, without a path",
+                origin == LOCAL_ORIGINS
+                    || host.is_some_and(|host| !host.is_empty() && !host.contains('/')),
+                "must be like https://app.example.com, without a path, or the word local",
             );
         }
     }

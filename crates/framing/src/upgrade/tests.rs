@@ -121,7 +121,7 @@ fn the_cookies_of_a_site_have_room() {
 
 #[test]
 fn pages_of_other_origins_are_refused_and_programs_are_not() {
-    let origins = ["https://app.example".to_owned()];
+    let origins = ["https://app.example", "local"].map(String::from);
     let rules = Rules {
         origins: &origins,
         ..RULES
@@ -136,6 +136,8 @@ fn pages_of_other_origins_are_refused_and_programs_are_not() {
     check("", "", Ok(()));
     check("Origin: https://app.example\r\n", "", Ok(()));
     check("app.example", "evil.example", Err(Refusal::Origin));
+    check("https://app.example", "http://localhost:3000", Ok(()));
+    check("https://app.example", "local", Err(Refusal::Origin));
     check("https://app.example", "null", Err(Refusal::Origin));
 }
 
