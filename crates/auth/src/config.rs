@@ -274,7 +274,9 @@ impl AuthConfig {
         self.http_url.is_some() || self.has_jwt()
     }
 
-    pub(crate) const fn has_jwt(&self) -> bool {
+    /// Whether keys for tokens are configured.
+    #[must_use]
+    pub const fn has_jwt(&self) -> bool {
         self.jwt_secret_file.is_some() || self.jwt_public_key_file.is_some() || self.jwks.is_some()
     }
 

@@ -25,6 +25,9 @@ impl CheckConfigArgs {
                 for warning in warnings.chain(&config.adjusted) {
                     eprintln!("warning: {warning}");
                 }
+                for change in &config.changed_defaults {
+                    eprintln!("note: {change}");
+                }
                 match self.print {
                     true => print!("{}", effective_settings(&layers, &config)),
                     false => println!("the configuration is good"),

@@ -5,6 +5,7 @@
 
 mod address_clashes;
 mod bounds;
+mod changed_defaults;
 pub(crate) mod cluster_issuer;
 pub(crate) mod cluster_wide;
 mod comparison;

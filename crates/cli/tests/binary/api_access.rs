@@ -36,10 +36,11 @@ fn add_key(node: &Node, arguments: &str) -> String {
     added["key"].as_str().unwrap().to_owned()
 }
 
-/// The exit code and the standard error of `check-config`.
+/// The exit code of `check-config`, and its errors and warnings.
 fn check_config(node: &Node) -> (i32, String) {
     let (code, _, error) = streams(&mut node.configured("check-config"));
-    (code, error)
+    let lines = error.split_inclusive('\n');
+    (code, lines.filter(|it| !it.starts_with("note: ")).collect())
 }
 
 /// Waits for a line of the audit log that has all these parts, and returns the whole log.

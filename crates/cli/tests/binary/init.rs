@@ -54,7 +54,8 @@ fn check_in_place(node: &Path) {
             .replace("/var/lib/magpie", "data")
     });
     let said = succeeds(node, "magpie check-config --config magpie.toml");
-    assert_eq!(said, "the configuration is good\n");
+    let lines = said.lines().filter(|line| !line.starts_with("note: "));
+    assert!(lines.eq(["the configuration is good"]), "{said}");
 }
 
 /// Makes a node's script run without root, with other directories in place of the system's.

@@ -137,6 +137,34 @@ fn what_cannot_work_is_told_at_once_and_with_exit_code_1() {
     assert_eq!(run(&["start", "--no-such-flag"]).0, 2);
 }
 
+#[test]
+fn check_config_names_the_changed_defaults_that_apply() {
+    let notes = |settings: &[(&str, &str)]| {
+        let node = Node::new(settings);
+        node.write("jwt.key", "0123456789abcdef0123456789abcdef");
+        let (code, _, error) = magpie_tests::streams(&mut node.configured("check-config"));
+        assert_eq!(code, 0, "{error}");
+        [
+            "mqtt3_over_limit",
+            "jwt_audience",
+            "jwt_lifetime_max",
+            "ACL rule",
+        ]
+        .map(|change| error.contains(change))
+    };
+    let tokens = ("auth.jwt_secret_file", "jwt.key");
+    assert_eq!(notes(&[]), [true, false, false, false]);
+    assert_eq!(notes(&[tokens]), [true; 4]);
+    let decided = [
+        tokens,
+        ("session.mqtt3_over_limit", "close"),
+        ("auth.jwt_audience", "mqtt"),
+        ("auth.jwt_lifetime_max", "1h"),
+        ("allow_anonymous", "true"),
+    ];
+    assert_eq!(notes(&decided), [false; 4]);
+}
+
 /// Runs a node that must refuse to start, and returns its output.
 fn refused(mut node: Node) -> String {
     assert_eq!(node.spawn().end(), Some(1));

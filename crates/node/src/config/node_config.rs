@@ -49,6 +49,8 @@ pub struct NodeConfig {
     pub warnings: Vec<Problem>,
     /// Warnings about keys and values of older releases that are renamed, retired or lowered. The caller logs them.
     pub outdated: Vec<Problem>,
+    /// The defaults that this release has changed, as far as they affect this configuration.
+    pub changed_defaults: Vec<Problem>,
     /// Warnings about durations that were too short and have been raised. The caller logs them.
     pub adjusted: Vec<Problem>,
     pub(crate) start_values: Arc<StartValues>,
@@ -148,6 +150,7 @@ impl NodeConfig {
                 .map(|time| merged.locate(&format!("cluster.{}", time.key), time.problem))
                 .collect();
             config.http.shared_settings = comparison::shared(&merged, &config);
+            config.changed_defaults = super::changed_defaults::affecting(&merged);
             config.outdated = merged.outdated;
             Ok(config)
         } else {
@@ -242,6 +245,7 @@ impl NodeConfig {
             log_level: log_level::filter(&settings.log_level).unwrap_or_default(),
             warnings: Vec::new(),
             outdated: Vec::new(),
+            changed_defaults: Vec::new(),
             adjusted: Vec::new(),
             start_values: Arc::new(start_values),
         };
