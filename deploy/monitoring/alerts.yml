@@ -386,6 +386,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has found damaged history files, and copies them from another replica. Check its disk"
+      - alert: MagpieGroupsExposed
+        expr: max by (job) (magpie_groups_exposed) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has memberships but no ACL rule, so every user can read and write every group. Add a narrow rule"
       - alert: MagpieApiKeyExpires
         expr: max by (job) (magpie_api_keys_expiring) > 0
         labels: {severity: warning}

@@ -77,6 +77,12 @@ pub enum Change {
         /// The number that the rule got when it was added.
         id: RuleId,
     },
+    /// Like [`RemoveRule`](Self::RemoveRule), but it refuses to remove the last rule. Since data
+    /// format 9.
+    RemoveRuleUnlessLast {
+        /// The number that the rule got when it was added.
+        id: RuleId,
+    },
     /// Adds a ban, or changes the reason or the expiry of an existing one.
     AddBan {
         /// A target has at most one ban.

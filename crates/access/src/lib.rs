@@ -66,7 +66,7 @@ pub enum Error {
     /// A rule for all or for anonymous clients is marked as a prefix.
     #[error("`prefix` needs a `who` of user:TEXT or client:TEXT")]
     PrefixWithoutName,
-    /// A replacement of the ACL has no rule.
+    /// A change of the ACL would leave no rule.
     #[error("without any ACL rule, every client could use all topics: keep at least one rule")]
     NoRules,
     /// The text is not a valid ban target.

@@ -104,7 +104,12 @@ impl Tables {
             }
             Change::AddRules { rules } => self.add_rules(&rules, touched).map(Changed::Rules),
             Change::ReplaceRules { rules, remove } => self.replace_rules(&rules, &remove, touched),
-            Change::RemoveRule { id } => Ok(self.remove_rule(id, touched)),
+            Change::RemoveRuleUnlessLast { id } if self.now.rules.keys().eq([&id]) => {
+                Err(Error::NoRules)
+            }
+            Change::RemoveRule { id } | Change::RemoveRuleUnlessLast { id } => {
+                Ok(self.remove_rule(id, touched))
+            }
             Change::AddBan {
                 target,
                 ban,

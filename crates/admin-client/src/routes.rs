@@ -132,7 +132,7 @@ routes! {
     fn rules() = GET "/acl", query: acl::Params => acl::RuleList;
     fn add_rule() = POST "/acl", body: acl::NewRule => Value;
     fn add_rules() = POST "/acl", body: [Rule] => Value;
-    fn remove_rule(id) = DELETE "/acl/{id}" => acl::RemovedRule;
+    fn remove_rule(id) = DELETE "/acl/{id}", query: acl::RemovalParams => acl::RemovedRule;
     fn preview_rules() = POST "/acl/preview", query: Targets, body: acl::preview::RuleChange
         => acl::preview::AclPreview;
     fn explain() = GET "/explain", query: explain::Params => explain::Explanation;

@@ -81,7 +81,7 @@ pub struct Alarm {
 }
 
 impl Alarm {
-    fn about_cluster(kind: Kind, severity: Severity, text: impl Into<String>) -> Self {
+    pub(crate) fn about_cluster(kind: Kind, severity: Severity, text: impl Into<String>) -> Self {
         Self {
             severity,
             node: None,
@@ -698,6 +698,7 @@ mod tests {
                 retained_bytes: 9,
                 retained_not_kept: count,
                 keys: 0,
+                memberships: 0,
                 outbox_bytes: 0,
                 outbox: 0,
                 limits_used: Vec::new(),

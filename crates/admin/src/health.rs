@@ -62,6 +62,10 @@ pub(crate) async fn metrics(
     if let Some(memory) = MemoryUse::of(&state) {
         memory.export();
     }
+    if let Ok(cluster) = state.cluster() {
+        let is_exposed = crate::protection::has_exposed_groups(&state, cluster);
+        metrics::gauge!("magpie_groups_exposed").set(f64::from(is_exposed));
+    }
     let latencies = state.node().map(Node::latencies).unwrap_or_default();
     let text = state
         .metrics

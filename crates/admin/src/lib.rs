@@ -24,6 +24,7 @@ mod memory;
 mod metrics;
 mod peer_query;
 mod peer_service;
+mod protection;
 mod reload;
 mod route;
 mod server;

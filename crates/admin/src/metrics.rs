@@ -213,6 +213,10 @@ fn describe_memberships() {
         "Group memberships in a partition that this node leads."
     );
     describe_gauge!(
+        "magpie_groups_exposed",
+        "1 if clients must log in and this node has memberships, but no ACL rule keeps other users out of the groups."
+    );
+    describe_gauge!(
         "magpie_membership_users_unconfirmed",
         "Users whose changed memberships are not in effect on all nodes yet, in a partition that this node leads."
     );

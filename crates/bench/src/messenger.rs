@@ -37,7 +37,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// Import memberships, connect devices that list their chats, exchange messages with read markers, then join and list groups.
 ///
 /// Each user has 40 one-to-one chats and 10 groups of 20. The nodes need `cluster.chats`, `auth.jwt_secret_file`, and for push events the prefix in
-/// `cluster.member_push_filters`. The memberships and a history rule remain afterwards, so use a cluster for tests.
+/// `cluster.member_push_filters`. Memberships need an ACL rule, such as `allow subscribe 'user/%u'`. The memberships and a history rule remain afterwards, so use a cluster for tests.
 #[derive(Args, Debug)]
 pub(crate) struct MessengerArgs {
     /// Comma-separated servers. Devices are spread over them, and try the next one after a failure

@@ -129,6 +129,19 @@ impl Listeners {
         most_open.unwrap_or(AnonymousAccess::Refused)
     }
 
+    /// Whether clients must log in. Anonymous clients on loopback do not count beside a listener
+    /// that other machines can reach.
+    pub(crate) fn requires_login(&self, authenticator: &Authenticator, policy: &Policy) -> bool {
+        let are_all_local = self.iter().all(|it| it.auth.is_loopback);
+        let mut outermost = self
+            .iter()
+            .filter(|it| are_all_local || !it.auth.is_loopback);
+        outermost.all(|Listener { auth, .. }| {
+            authenticator.anonymous_access(policy, auth.allow_anonymous, auth.is_loopback)
+                == AnonymousAccess::Refused
+        })
+    }
+
     /// Whether a listener that other machines can reach has no decision about anonymous clients.
     pub(crate) fn is_public_by_default(&self) -> bool {
         self.iter()

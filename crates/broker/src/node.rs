@@ -439,6 +439,13 @@ impl Node {
         listeners.anonymous_access(self.authenticator(), policy)
     }
 
+    /// Whether the most exposed listeners of this node refuse anonymous clients under `policy`.
+    #[must_use]
+    pub fn requires_login(&self, policy: &Policy) -> bool {
+        let listeners = &self.0.shared.access.listeners;
+        listeners.requires_login(self.authenticator(), policy)
+    }
+
     /// Whether a client with this user name, or with none, can connect to this node under a policy.
     #[must_use]
     pub fn login(&self, policy: &Policy, user: Option<&str>) -> Login {

@@ -179,6 +179,18 @@ fn rules_are_replaced_all_at_once_or_not_at_all() {
 }
 
 #[test]
+fn guarded_removals_leave_the_last_rule() {
+    let mut tables = Tables::default();
+    apply(&mut tables, add_rule("0")).unwrap();
+    apply(&mut tables, add_rule("1")).unwrap();
+    let mut remove = |id| apply(&mut tables, Change::RemoveRuleUnlessLast { id: RuleId(id) });
+    assert_eq!(remove(1), Ok(Changed::Done));
+    assert_eq!(remove(2), Err(Error::NoRules));
+    assert_eq!(remove(1), Ok(Changed::Done));
+    assert!(tables.snapshot().rules().keys().eq([&RuleId(2)]));
+}
+
+#[test]
 fn the_table_of_rules_has_a_limit() {
     let mut tables = Tables::default();
     let rules = Arc::make_mut(&mut tables.now.rules);

@@ -25,6 +25,7 @@ pub(crate) enum Kind {
     ErasureRecordNearlyFull,
     FilesDeleted,
     FilesUnsaved,
+    GroupsExposed,
     HistoryAwaited,
     HistoryDamaged,
     HistoryLost,

@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use axum::{Extension, Json};
 use magpie_access::Scope::{Admin, Read};
 use magpie_access::{Change, Changed, RULES_MAX, Rule, RuleId};
+use magpie_state::Version;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -38,10 +39,12 @@ pub(super) fn routes() -> Vec<Route> {
         Route::delete("/acl/{id}", remove)
             .scopes(&[Admin])
             .audited("acl.remove")
+            .with_query()
             .doc("removeRule", "Remove an ACL rule. Removing it again succeeds too.")
             .parameter("id", "The id of the rule.")
             .response(200, "The rule is removed.")
-            .response(404, "No rule ever had this id."),
+            .response(404, "No rule ever had this id.")
+            .response(409, "It is the last rule, clients must log in, and `open` is not set."),
     ]
 }
 
@@ -120,6 +123,17 @@ enum NewRules {
 enum AddedRules {
     One(AclRule),
     Many { rules: Vec<AclRule> },
+}
+
+/// The query of `DELETE /acl/{id}`.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RemovalParams {
+    /// Also removes the last rule while clients must log in. Every user may then use all topics.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[cfg_attr(test, schemars(!skip_serializing_if))]
+    pub open: bool,
 }
 
 /// The result of removing a rule.
@@ -219,10 +233,27 @@ fn rule_of(body: Value) -> Result<Rule, ApiError> {
 async fn remove(
     State(state): State<SharedState>,
     Path(id): Path<u64>,
+    Query(params): Query<RemovalParams>,
 ) -> Result<(Extension<Details>, Json<RemovedRule>), ApiError> {
     let id = RuleId(id);
-    let rule = state.policy()?.tables().rules().get(&id).cloned();
-    let changed = state.change_access(Change::RemoveRule { id }).await?;
+    let cluster = state.current_cluster().await?;
+    let policy = state.policy()?;
+    let rules = policy.tables().rules();
+    let rule = rules.get(&id).cloned();
+    let keeps_last = !params.open && state.node()?.requires_login(&policy);
+    if keeps_last && rule.is_some() && rules.len() == 1 {
+        let what = format!(
+            "rule {id} is the last one, and without it every user could read and write all topics and groups. Add another rule first, or confirm with --open (API: open=true)"
+        );
+        return Err(ApiError::new(StatusCode::CONFLICT, what).field("open"));
+    }
+    // Another request may remove the other rules meanwhile.
+    let change = if keeps_last && cluster.allows(Version::LAST_RULE_GUARD) {
+        Change::RemoveRuleUnlessLast { id }
+    } else {
+        Change::RemoveRule { id }
+    };
+    let changed = state.change_access(change).await?;
     changed.ok_or_else(|| ApiError::not_found(format!("there is no rule {id}")))?;
     let left = state.policy()?.tables().rules().len();
     Ok((Extension(Details(json!(rule))), Json(RemovedRule { left })))

@@ -17,6 +17,7 @@ use crate::alarms::{
 use crate::error::ApiError;
 use crate::metrics::memory::MemoryUse;
 use crate::peer_query::{self, MissingNode, PeerQuery};
+use crate::protection;
 use crate::route::Route;
 use crate::state::{self, SharedState};
 
@@ -69,6 +70,7 @@ impl PeerQuery for AlarmsQuery {
                 .filter_map(|key| of_api_key(key, now_ms)),
         );
         alarms.extend(of_access_limits(policy.tables()));
+        alarms.extend(protection::alarm(state, state.cluster()?));
         alarms.extend(of_history(state.cluster()?));
         alarms.extend(MemoryUse::of(state).and_then(|it| of_memory(&status.node_name, &it)));
         let unfit = state.cluster()?.budget.unfit_replicas();

@@ -23,6 +23,7 @@ use serde_json::json;
 use crate::audit::Details;
 use crate::error::ApiError;
 use crate::extract::{Body, LIST_BYTES_MAX, OptionalBody, Path, nullable};
+use crate::protection;
 use crate::route::Route;
 use crate::state::{self, SharedState};
 
@@ -36,8 +37,6 @@ const NAME: &str =
 const FILTER: &str = "The group's topic filter, of at most 512 bytes. It cannot begin with `$`.";
 const IN_EFFECT: &str = "The change is in effect for all of the user's devices.";
 const UNCONFIRMED: &str = "The node is starting, or a node or a partition has not confirmed the change. It may still take effect: retry until the status is 200.";
-const OLD_FORMAT: &str =
-    "This needs data format 4, or 8 with `data` or `if`: see `magpie ctl upgrade`.";
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -48,7 +47,7 @@ pub(super) fn routes() -> Vec<Route> {
             .parameter("name", NAME)
             .parameter("filter", FILTER)
             .response(200, IN_EFFECT)
-            .response(409, "A limit on memberships is reached, or this needs data format 4, or 8 with `data` or `if`: see `magpie ctl upgrade`.")
+            .response(409, "A limit on memberships is reached, clients must log in but there is no ACL rule, or this needs data format 4, or 8 with `data` or `if`: see `magpie ctl upgrade`.")
             .response(503, UNCONFIRMED),
         Route::delete("/users/{name}/memberships/{filter}", delete)
             .scopes(&[Backend])
@@ -65,7 +64,7 @@ pub(super) fn routes() -> Vec<Route> {
             .body_bytes_max(LIST_BYTES_MAX)
             .doc("changeMemberships", "Add and remove up to 1,000 memberships. The changes are independent: one that exceeds a limit is listed under `refused`.")
             .response(200, "The changes are in effect, except for the refused ones.")
-            .response(409, OLD_FORMAT)
+            .response(409, "Clients must log in but there is no ACL rule, or this needs data format 4, or 8 with `data` or `if`: see `magpie ctl upgrade`.")
             .response(503, UNCONFIRMED),
         Route::get("/users/{name}/memberships", lists::of_user)
             .scopes(&[Read, Backend])
@@ -333,6 +332,12 @@ async fn apply(
     changes: &[MembershipRequest],
 ) -> Result<MembershipReport, ApiError> {
     let cluster = state.formed_cluster()?;
+    let may_add = |it: &MembershipRequest| {
+        it.change.options.is_some() && !matches!(it.condition, MembershipCondition::Present(_))
+    };
+    if changes.iter().any(may_add) {
+        protection::check_new_memberships(state).await?;
+    }
     let outcomes = cluster.memberships.change(changes, CONFIRMED_WITHIN).await;
     let outcomes = outcomes.map_err(|error| match error {
         magpie_cluster::Error::Refused(_) | magpie_cluster::Error::TooNew(_) => error.into(),

@@ -11,7 +11,7 @@ use anyhow::bail;
 use clap::{Args, Subcommand};
 use magpie_access::RuleId;
 use magpie_admin::api::acl::preview::RuleChange;
-use magpie_admin::api::acl::{AclRule, NewRule};
+use magpie_admin::api::acl::{AclRule, NewRule, RemovalParams};
 use magpie_admin_client::NodeHttp;
 use serde_json::json;
 
@@ -62,6 +62,9 @@ enum Command {
         /// Ids of the rules
         #[arg(value_name = "ID", required = true)]
         ids: Vec<u64>,
+        /// Also remove the last rule while clients must log in, which lets every user use all topics
+        #[arg(long)]
+        open: bool,
         #[command(flatten)]
         care: Care,
     },
@@ -153,7 +156,7 @@ impl AclArgs {
                 Ok(())
             }
             Command::Import(args) => args.run(node, json),
-            Command::Remove { ids, care } => {
+            Command::Remove { ids, open, care } => {
                 let change = RuleChange {
                     add: Vec::new(),
                     remove: ids.iter().copied().map(RuleId).collect(),
@@ -161,17 +164,17 @@ impl AclArgs {
                 if !care.agrees(node, &change, json)? {
                     return Ok(());
                 }
-                remove(node, ids, json)
+                remove(node, ids, &RemovalParams { open: *open }, json)
             }
             Command::List { who } => list(node, who.text().as_deref(), json),
         }
     }
 }
 
-fn remove(node: &NodeHttp, ids: &[u64], json: bool) -> anyhow::Result<()> {
+fn remove(node: &NodeHttp, ids: &[u64], params: &RemovalParams, json: bool) -> anyhow::Result<()> {
     let mut left = None;
     for id in ids {
-        let Some(response) = node.remove_rule(&id.to_string()).send_if_found()? else {
+        let Some(response) = node.remove_rule(&id.to_string(), params).send_if_found()? else {
             bail!("there never was a rule {id}");
         };
         left = response.parse().ok().map(|it| it.left);

@@ -37,7 +37,34 @@ fn the_first_rule_warns_that_it_locks_out_clients_without_credentials() {
 }
 
 #[test]
-fn so_does_the_first_user() {
+fn a_cluster_with_logins_is_not_left_open_to_every_user() {
+    let node = Node::new(&[]).started();
+    // Anonymous clients can use every topic anyway.
+    node.ctl("membership add ann chat/1");
+    assert!(!node.has_alarm("groups_exposed"));
+
+    add_user(&node, "eve");
+    assert!(node.has_alarm("groups_exposed"));
+    assert_eq!(node.http.metric("magpie_groups_exposed"), Some(1));
+    let why = node.try_ctl("membership add ann chat/2", "").unwrap_err();
+    assert!(why.contains("allow subscribe 'user/%u'"), "{why}");
+    assert_eq!(node.ctl("membership remove ann chat/1")["changed"], 1);
+    assert!(!node.has_alarm("groups_exposed"));
+
+    let rule = node.ctl("acl add allow subscribe user/%u")["id"].clone();
+    assert_eq!(node.ctl("membership add ann chat/2")["changed"], 1);
+    let why = node.try_ctl(&format!("acl remove {rule}"), "").unwrap_err();
+    assert!(why.contains("--open"), "{why}");
+    let (code, _, _) = node.run("pub -q 1 -t chat/2 -n -u eve -P secret");
+    assert_ne!(code, 0, "a user who is no member can publish");
+    assert!(!node.has_alarm("groups_exposed"));
+
+    assert_eq!(node.ctl(&format!("acl remove {rule} --open"))["left"], 0);
+    assert!(node.has_alarm("groups_exposed"));
+}
+
+#[test]
+fn the_first_user_warns_that_it_locks_out_clients_without_credentials() {
     let node = Node::new(&[]).started();
     assert!(add_user(&node, "ann").contains(LOCKOUT));
     assert_eq!(add_user(&node, "ben"), "");

@@ -303,6 +303,8 @@ pub struct PartitionContents {
     pub retained_bytes: u64,
     /// Messages that were not retained because a limit was reached, since the replica started.
     pub retained_not_kept: u64,
+    /// Memberships of the partition's users.
+    pub memberships: usize,
     /// Remembered idempotency keys.
     pub keys: usize,
     /// Bytes of outbox records that other partitions have not accepted yet.
@@ -375,6 +377,7 @@ impl PartitionContents {
             sessions_max: Some(state.limits().sessions_max).filter(|max| *max < u64::MAX),
             entries_cut: state.sessions().entries_cut(),
             retained: state.retained().count(),
+            memberships: state.memberships().count(),
             keys: state.key_count(),
             outbox_bytes: state.outbox().bytes(),
             retained_bytes: state.retained().bytes(),

@@ -258,6 +258,8 @@ impl Version {
 impl Version {
     /// The newest format that this release reads and writes.
     pub const NEWEST: Self = Self(9);
+    /// The removal of an ACL rule can be refused if it is the last one.
+    pub const LAST_RULE_GUARD: Self = Self(9);
     /// A write of a retained message has a stamp, which orders it among those of its topic.
     pub const RETAINED_STAMPS: Self = Self(9);
 }

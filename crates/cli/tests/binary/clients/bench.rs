@@ -41,6 +41,7 @@ fn every_message_of_the_messenger_is_delivered_and_marked() {
     let node = Node::new(&[("cluster.chats", "true"), ("auth.jwt_secret_file", "jwt")]);
     node.write("jwt", "a secret of more than thirty-two bytes");
     let node = node.started();
+    node.ctl("acl add allow subscribe user/%u");
     let load = format!(
         "messenger --http {} --jwt-secret-file jwt --users 60 --rate 100 --duration 500ms --requests 3",
         node.http.address

@@ -163,7 +163,7 @@ async fn a_right_that_is_taken_away_on_one_node_ends_subscriptions_on_the_others
         .unwrap();
     live.subscribe("a/live", QoS::AtLeastOnce).await.unwrap();
     let asked = Instant::now();
-    one.ctl(&format!("acl remove {rule}"));
+    one.ctl(&format!("acl remove {rule} --open"));
     let answered = Instant::now();
     // Without a rule everything would be allowed again, so this removal alone takes nothing away.
     root.publish("a/live", "still", QoS::AtLeastOnce, false, None)

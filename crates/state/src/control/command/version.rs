@@ -65,6 +65,7 @@ impl Requirement {
     const USER_LIMITS: Self = Self::new(Version::USER_LIMITS, None, "limits of a user need data format {}: see magpie ctl upgrade");
     const PASSWORDLESS_USERS: Self =
         Self::new(Version::PASSWORDLESS_USERS, Some("no_password"), "a user without a password needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    const LAST_RULE_GUARD: Self = Self::new(Version::LAST_RULE_GUARD, None, "a guarded removal of a rule needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const KEY_BANS: Self = Self::new(Version::KEY_BANS, Some("target"), "a ban of a key needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const TOKEN_REVOCATIONS: Self = Self::new(Version::TOKEN_REVOCATIONS, None, "revoking tokens needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const ONLY_STORED: Self = Self::new(Version::HISTORY_RESTRICTIONS, Some("only_stored"), "only_stored needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
@@ -162,6 +163,7 @@ fn of_access(change: &Change) -> Vec<Requirement> {
         Change::AddRule { rule } => of_rules(std::slice::from_ref(rule)).collect(),
         Change::AddRules { rules } => of_rules(rules).chain([Requirement::RULE_LISTS]).collect(),
         Change::ReplaceRules { rules, remove: _ } => of_rules(rules).chain([Requirement::CONFIGURATION]).collect(),
+        Change::RemoveRuleUnlessLast { id: _ } => vec![Requirement::LAST_RULE_GUARD],
         Change::AddApiKey { key } => vec![of_scope(key.scope)],
         Change::SetApiKey { key } => vec![of_scope(key.scope), Requirement::CONFIGURATION],
         Change::RemoveApiKey { name: _ } => vec![Requirement::API_KEYS],

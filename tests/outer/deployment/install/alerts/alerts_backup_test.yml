@@ -75,3 +75,14 @@ tests:
         exp_alerts:
           - exp_labels: {job: stopped, severity: warning}
             exp_annotations: {summary: "The erasures since the last backup of stopped nearly fill their record. Take a backup, and raise cluster.erasure_record_bytes"}
+  - name: one cluster has memberships and no ACL rule
+    interval: 1m
+    input_series:
+      - {series: 'magpie_groups_exposed{job="open",instance="a"}', values: '1x5'}
+      - {series: 'magpie_groups_exposed{job="closed",instance="b"}', values: '0x5'}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: MagpieGroupsExposed
+        exp_alerts:
+          - exp_labels: {job: open, severity: critical}
+            exp_annotations: {summary: "open has memberships but no ACL rule, so every user can read and write every group. Add a narrow rule"}
