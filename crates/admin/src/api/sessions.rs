@@ -97,7 +97,7 @@ pub struct SessionDetails {
     pub cursors: Vec<Cursor>,
     /// The unacknowledged deliveries, as far as they are stored.
     pub inflight: Vec<Inflight>,
-    /// Queued and unacknowledged messages.
+    /// Queued messages that have not expired, and unacknowledged ones.
     pub waiting_messages: u64,
     /// The payload bytes of those messages.
     pub waiting_bytes: u64,

@@ -210,7 +210,6 @@ impl Claim {
             erase_scheduled(cluster, message, Position(first), editor).await?;
         }
         let position = original.as_ref().map_or(named, |it| it.position);
-        let lifetime_s = copy.message.expiry_interval_s();
         Ok(Some(Verified {
             amendment: Amendment {
                 original: position.0,
@@ -218,7 +217,7 @@ impl Claim {
             },
             upto: page.upto,
             is_renamed: position != named,
-            expires_ms: lifetime_s.map(|it| copy.published_ms + u64::from(it) * 1000),
+            expires_ms: copy.expires_ms(),
         }))
     }
 }

@@ -34,7 +34,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// The size of a session's queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct WaitingMessages {
-    /// Unacknowledged messages, including those in flight.
+    /// Unacknowledged messages that are in flight, or have not expired.
     pub messages: u64,
     /// Bytes of their payloads.
     pub bytes: u64,
@@ -161,18 +161,22 @@ impl Inspector {
             let partitions = queueing.flat_map(|it| self.partitions.of_filter(&it.filter));
             let partitions = BTreeSet::from_iter(partitions);
             futures::future::join_all(partitions.iter().map(|it| self.fresh_replica(*it))).await;
+            let mut expired = WaitingMessages::default();
             for partition in partitions {
-                self.count_waiting(session, partition, &mut waiting).await?;
+                self.count_waiting(session, partition, &mut waiting, &mut expired)
+                    .await?;
             }
             Ok(waiting)
         })
     }
 
+    /// The expired messages are counted apart, because they count towards the limits too.
     async fn count_waiting(
         &self,
         session: &StoredSession,
         partition: PartitionId,
         waiting: &mut WaitingMessages,
+        expired: &mut WaitingMessages,
     ) -> Result<(), Error> {
         let since: Vec<(&TopicFilter, Position)> = session
             .queueing()
@@ -194,6 +198,12 @@ impl Inspector {
             after: lowest.max(cursor.map_or(Position::START, |cursor| cursor.floor)),
             bytes_max: usize::MAX,
         };
+        let inflight = session
+            .inflight
+            .iter()
+            .filter(|it| it.partition == partition);
+        let inflight = BTreeSet::from_iter(inflight.map(|it| it.position));
+        let now = self.partitions.clock.later();
         loop {
             let Fetched { items, upto, .. } = self.queued.fetch(partition, &fetch).await?;
             if items.is_empty() {
@@ -206,13 +216,22 @@ impl Inspector {
                         *since < item.position && filter.matches(&item.message.topic)
                     });
                 if belongs {
-                    waiting.messages += 1;
-                    waiting.bytes += item.message.payload.len() as u64;
+                    let has_expired =
+                        now.has_passed(item.expires_ms()) && !inflight.contains(&item.position);
+                    let count = if has_expired {
+                        &mut *expired
+                    } else {
+                        &mut *waiting
+                    };
+                    count.messages += 1;
+                    count.bytes += item.message.payload.len() as u64;
                 }
             }
             // Only an empty page marks the end.
             fetch.after = upto;
-            if waiting.messages >= WAITING_MESSAGES_MAX || waiting.bytes >= WAITING_BYTES_MAX {
+            if waiting.messages + expired.messages >= WAITING_MESSAGES_MAX
+                || waiting.bytes + expired.bytes >= WAITING_BYTES_MAX
+            {
                 waiting.is_complete = false;
                 return Ok(());
             }
