@@ -75,6 +75,7 @@ pub(crate) fn safety(record: &Record) -> Vec<Violation> {
     withdrawals::senders_are_real(record, &mut found);
     withdrawals::have_a_cause(record, &mut found);
     workers::share_exactly_once(record, &mut found);
+    workers::sink_gets_nothing_expired(record, &mut found);
     workers::sink_gives_up_nothing_else(record, &mut found);
     sensors::lists_are_accurate(record, &mut found);
     found.0

@@ -21,6 +21,8 @@ pub(crate) const EPOCH_MS: u64 = 1_798_761_600_000;
 pub(crate) const HOME: &str = "/proc/self/cwd";
 /// The simulated time since the start, in nanoseconds. It does not advance while any thread can run.
 static NOW_NS: AtomicU64 = AtomicU64::new(0);
+/// The time for which the whole world has slept, in nanoseconds. No timer counts it.
+static SLEPT_NS: AtomicU64 = AtomicU64::new(0);
 static RANDOM: Mutex<fastrand::Rng> = Mutex::new(fastrand::Rng::with_seed(0));
 
 /// One run of a node's binary: the threads that descend from its first one.
@@ -55,6 +57,16 @@ fn below_home(real: &Path) -> Option<PathBuf> {
 
 pub(crate) fn now() -> Duration {
     Duration::from_nanos(NOW_NS.load(Relaxed))
+}
+
+/// The time since the start, including every [`sleep`].
+pub(crate) fn true_time() -> Duration {
+    now() + Duration::from_nanos(SLEPT_NS.load(Relaxed))
+}
+
+/// Lets time pass at once, as for a laptop that runs all nodes and clients and is suspended.
+pub(crate) fn sleep(time: Duration) {
+    SLEPT_NS.fetch_add(time.as_nanos() as u64, Relaxed);
 }
 
 pub(crate) fn advance(by: Duration) {

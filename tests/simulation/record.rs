@@ -52,6 +52,7 @@ pub(crate) struct Record {
     pub(crate) sensors: sensors::Fleet,
     pub(crate) faults: Vec<(Trouble, Span)>,
     pub(crate) wrong_clocks: Vec<WrongClock>,
+    pub(crate) long_stop: Option<LongStop>,
     /// Each run of a node's process, with its machine.
     pub(crate) lives: Vec<(usize, Span)>,
     /// Changes of permissions and failures of the publish check, which may close connections.
@@ -268,6 +269,15 @@ pub(crate) struct WrongClock {
     pub(crate) span: Span,
 }
 
+/// A stop of all nodes that begins a hold, which outlasts the run.
+#[derive(Clone, Copy)]
+pub(crate) struct LongStop {
+    /// No node has started again before this moment.
+    pub(crate) ended: At,
+    /// The length of [`Record::sunk`] at that moment.
+    pub(crate) sunk: usize,
+}
+
 pub(crate) struct Restore {
     /// From the start of the backup to the start of the new cluster.
     pub(crate) span: Span,
@@ -389,6 +399,7 @@ impl Record {
                     answered: At::NEVER,
                 },
             })),
+            long_stop: None,
             lives: Vec::new(),
             plan,
             messages: Vec::new(),

@@ -27,7 +27,7 @@ pub(crate) fn tell(who: impl Display, what: impl Display) {
 
 fn line(who: impl Display, what: impl Display) -> String {
     let (mut line, who) = (String::new(), who.to_string());
-    let _ = writeln!(line, "{:8.3} {who:9} {what}", os::now().as_secs_f64());
+    let _ = writeln!(line, "{:8.3} {who:9} {what}", os::true_time().as_secs_f64());
     line
 }
 

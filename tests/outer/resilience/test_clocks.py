@@ -1,4 +1,4 @@
-"""Wrong system clocks under libfaketime. A minority has no effect but an alarm, and a jump of all clocks deletes and fires nothing while it is held."""
+"""Wrong system clocks under libfaketime. A minority has no effect but an alarm, and a held jump of all clocks hides what has expired, but deletes and fires nothing."""
 
 import contextlib
 import itertools
@@ -37,7 +37,9 @@ class Witness:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster, self.api = cluster, cluster.nodes[0].api
         self.numbers = itertools.count()
-        self.topics: set[str] = set()
+        # How far the clocks were ahead when each topic got its message.
+        self.topics: dict[str, int] = {}
+        self.ahead_s = 0
         self.api.keep_history("kept/#", for_s=HOUR_S)
         self.api.call("PUT", "/bans/client:banned", {"for_s": HOUR_S})
         self.api.call("POST", "/api-keys", {"name": "lasting", "scope": "read", "for_s": HOUR_S}, 201)
@@ -56,10 +58,11 @@ class Witness:
             for number in itertools.islice(self.numbers, TOPICS):
                 node.api.publish(f"kept/{number}", retain=True, expiry_s=HOUR_S)
                 node.api.publish(f"later/{number}", delay_s=HOUR_S)
-                self.topics.add(f"kept/{number}")
+                self.topics[f"kept/{number}"] = self.ahead_s
 
-    def expose(self) -> None:
-        """Publishes under the current clocks, gives the cluster time to do harm, and checks every node."""
+    def expose(self, jump_s: int = 0) -> None:
+        """Publishes while this jump is held, gives the cluster time to do harm, and checks every node."""
+        self.ahead_s = max(jump_s, 0)
         self.publish()
         for node in self.cluster.nodes:
             # Each of these changes removes the entries that have ended.
@@ -70,26 +73,30 @@ class Witness:
         self.check()
 
     def check(self) -> None:
+        visible = {topic for topic, dated_s in self.topics.items() if self.ahead_s < dated_s + HOUR_S}
         for node in self.cluster.nodes:
             assert node.is_ready(), node.readiness()
-            # The session acknowledges nothing, so its messages stay queued.
-            session = self.resume(node)
-            self.receive_all(session)
-            session.disconnect()
+            # A session stays offline while it would skip messages. It acknowledges nothing, so they stay queued.
+            if len(visible) == len(self.topics):
+                session = self.resume(node)
+                self.receive_all(session, visible)
+                session.disconnect()
             subscriber = Client(node.mqtt, "subscriber")
             subscriber.subscribe("kept/#")
-            self.receive_all(subscriber)
+            self.receive_all(subscriber, visible)
             subscriber.disconnect()
-            assert [topic for topic in self.topics if len(node.api.messages(topic)["messages"]) != 1] == []
+            assert {message["topic"] for page in node.api.pages("/retained") for message in page["messages"]} == visible
+            assert [topic for topic in self.topics if len(node.api.messages(topic)["messages"]) != (topic in visible)] == []
             assert sum(len(page["messages"]) for page in node.api.pages("/delayed")) == len(self.topics)
             assert "lasting" in {key["name"] for key in node.api.get("/api-keys")["keys"]}
             with pytest.raises(packets.Closed, match="0x8a"):
                 Client(node.mqtt, "banned")
 
-    def receive_all(self, client: Client) -> None:
-        missing = set(self.topics)
+    def receive_all(self, client: Client, topics: set[str]) -> None:
+        missing = set(topics)
         while missing:
             message = client.receive(packets.PUBLISH)
+            assert message.topic in topics
             assert HOUR_S / 2 < message.values(EXPIRY)[0] <= HOUR_S
             missing.discard(message.topic)
 
@@ -178,12 +185,13 @@ def test_a_corrected_jump_of_all_clocks_deletes_and_fires_nothing(magpie, long):
             clocks.set(ahead_s, *cluster.nodes)
             await_metric("magpie_clock_held_jump_seconds", ahead_s, *cluster.nodes)
             await_alarms(cluster, "clock_hold", *cluster.nodes)
-            witness.expose()
+            witness.expose(ahead_s)
+            check_schedule(cluster)
             witness.api.call("PUT", "/backup/last", None, 204)
             if long:
                 restart_all(cluster)
                 await_alarms(cluster, "clock_hold", *cluster.nodes)
-                witness.expose()
+                witness.expose(ahead_s)
                 clocks.set(0, *cluster.nodes)
                 await_alarms(cluster, None)
         clocks.set(0, *cluster.nodes)
@@ -220,6 +228,44 @@ def end_hold(cluster: Cluster) -> None:
     await_alarms(cluster, None)
 
 
+def test_nothing_expired_is_served_after_a_long_stop(magpie):
+    cluster = Cluster(magpie, 1, STEADY, SETTINGS).with_chats()
+    clocks, node = Clocks(cluster), cluster.nodes[0]
+
+    def resume() -> Client:
+        return Client(node.mqtt, "door", clean=False, properties=packets.session_expiry(DAY_S))
+
+    with cluster:
+        node.api.keep_history("door/#", edit_within_s=HOUR_S)
+        door = resume()
+        door.subscribe("door/#", qos=1)
+        door.disconnect()
+        node.api.publish("door/unlock", retain=True, expiry_s=600)
+        deleted = node.api.publish("door/deleted", expiry_s=600)
+        node.api.publish("door/lasting")
+        node.api.publish("later", delay_s=HOUR_S)
+        node.stop()
+        clocks.set(12 * HOUR_S, node)
+        node.start()
+        cluster.wait_ready()
+        await_alarms(cluster, "clock_hold", node)
+
+        assert node.api.get("/sessions/door")["waiting_messages"] == 1
+        door = resume()
+        assert door.receive(packets.PUBLISH).topic == "door/lasting"
+        door.disconnect()
+        assert node.api.get("/retained")["messages"] == node.api.messages("door/unlock")["messages"] == []
+        check_schedule(cluster)
+        assert [message["topic"] for message in node.api.get("/delayed")["messages"]] == ["later"]
+        node.api.publish("door/deleted", "", deletes=deleted)
+
+        # If the clock was wrong instead, the hidden messages return, except for the deleted one.
+        clocks.set(0, node)
+        await_alarms(cluster, None)
+        assert len(node.api.get("/retained")["messages"]) == len(node.api.messages("door/unlock")["messages"]) == 1
+        assert deleted not in {message["id"] for message in node.api.messages("door/deleted")["messages"]}
+
+
 def test_a_wrong_clock_on_the_first_restored_node_deletes_and_fires_nothing(magpie, tmp_path):
     backup = tmp_path / "backup"
     with Cluster(magpie, 1, STEADY, SETTINGS) as source:
@@ -241,7 +287,7 @@ def test_a_wrong_clock_on_the_first_restored_node_deletes_and_fires_nothing(magp
 
 
 @pytest.mark.long
-def test_nodes_that_start_with_three_different_times_serve_but_expire_nothing(magpie):
+def test_nodes_that_start_with_three_different_times_serve_but_delete_nothing(magpie):
     with running(magpie, (-YEAR_S, 0, -DAY_S)) as (cluster, clocks):
         await_alarms(cluster, "clock_hold", *cluster.nodes)
         api = cluster.nodes[0].api

@@ -130,7 +130,7 @@ pub(super) fn needless_deletes_leave_nothing(record: &Record, found: &mut Found)
             .flat_map(|it| it.messages.iter().copied());
         for id in delivered
             .chain(read)
-            .filter(|it| is_version(*it) && !record.may_have_expired(record.message(*it), at))
+            .filter(|it| is_version(*it) && !record.may_be_destroyed(record.message(*it), at))
         {
             found.add("an acknowledged delete has had its effect", id);
         }
@@ -286,6 +286,12 @@ pub(super) fn scheduled_ones_are_published(record: &Record, found: &mut Found) {
             && !message.publisher.is_some_and(|it| {
                 record.may_be_withheld(it.0, &message.topic, Right::Publish, message.span)
             })
+            && !excuses(
+                "a message was scheduled before a long stop",
+                record
+                    .long_stop
+                    .is_some_and(|it| message.span.sent < it.ended),
+            )
             && !excuses(
                 "a message is scheduled while the time is in doubt",
                 record.is_time_in_doubt(Span {

@@ -2,7 +2,7 @@
 
 use super::Found;
 use crate::plan::CHAT;
-use crate::record::{At, CacheReport, MessageId, Record};
+use crate::record::{At, CacheReport, MessageId, Record, Span};
 
 pub(super) fn equal_a_fresh_read(record: &Record, report: &CacheReport, found: &mut Found) {
     let mut violate = |guarantee, what: &dyn std::fmt::Display| {
@@ -15,7 +15,12 @@ pub(super) fn equal_a_fresh_read(record: &Record, report: &CacheReport, found: &
         .filter(is_settled)
     {
         // A copy that is stored twice may have been erased once.
-        if record.message(*id).copies_max == 1 {
+        let message = record.message(*id);
+        let since = Span {
+            answered: At::NEVER,
+            ..message.span
+        };
+        if message.copies_max == 1 && !record.may_run_ahead(since) {
             violate("a cache misses no message", id);
         }
     }

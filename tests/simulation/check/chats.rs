@@ -131,7 +131,7 @@ fn broken_marker(record: &Record, view: &ChatView, row: &ChatRow) -> Option<&'st
 
 fn broken_history(record: &Record, view: &ChatView, row: &ChatRow) -> Option<&'static str> {
     let (device, user, span) = (view.device, record.plan.user(view.device), view.span);
-    let is_gone = |id| record.erased(id).min(record.expired(record.message(id))) < span.sent;
+    let is_gone = |id| record.erased(id).min(record.hidden(record.message(id))) < span.sent;
     let may_be_unread = record.loud().filter(|(id, it)| {
         it.user != user
             && it.span.sent < span.answered

@@ -40,7 +40,7 @@ pub(super) fn are_allowed(record: &Record, session: &Session, found: &mut Found)
             "only subscribers receive a message"
         } else if record.erased(delivery.message) < connected {
             "an erased message is not delivered"
-        } else if record.expired(message) < connected && !delivery.dup {
+        } else if record.hidden(message) < connected && !delivery.dup {
             "an expired message is not delivered"
         } else {
             continue;

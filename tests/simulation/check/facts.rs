@@ -33,7 +33,7 @@ impl Record {
     }
 
     /// The acknowledged messages of the replicated class that can neither be erased nor have expired by `until`.
-    pub(super) fn accepted(
+    pub(super) fn stored(
         &self,
         filter: &str,
         until: At,
@@ -41,11 +41,21 @@ impl Record {
         self.all_messages().filter(move |(id, it)| {
             it.span.is_answered()
                 && it.is_replicated()
-                && !self.may_have_expired(it, until)
+                && !self.may_be_destroyed(it, until)
                 && matches(filter, &it.topic)
                 && !self.may_be_erased(*id, until)
                 && !self.may_be_dropped(it)
         })
+    }
+
+    /// Those that no jump of the clocks can have hidden from a reader either.
+    pub(super) fn accepted(
+        &self,
+        filter: &str,
+        until: At,
+    ) -> impl Iterator<Item = (MessageId, &Message)> {
+        self.stored(filter, until)
+            .filter(move |it| !self.may_have_expired(it.1, until))
     }
 
     /// Those that no restore can have lost either.
@@ -120,7 +130,7 @@ impl Record {
         covering.map(|it| it.answered).min().unwrap_or(At::NEVER)
     }
 
-    fn node_faults(&self) -> impl Iterator<Item = &Span> {
+    pub(super) fn node_faults(&self) -> impl Iterator<Item = &Span> {
         self.faults
             .iter()
             .filter(|it| it.0 != Trouble::Outside)

@@ -7,8 +7,17 @@ use crate::plan::{Right, Rule};
 use crate::record::{At, HistoryRead, Kind, Kinds, MessageId, Record, Session, Span};
 
 impl Record {
-    /// Whether the history rule has certainly kept all messages of this time.
+    /// Whether the history rule has certainly kept all messages of this time, and no jump of the
+    /// clocks can have hidden any.
     pub(super) fn keeps_all(&self, from: At, until: At) -> bool {
+        let served = Span {
+            sent: from,
+            answered: until,
+        };
+        self.has_ample_rule(from, until) && !self.may_run_ahead(served)
+    }
+
+    fn has_ample_rule(&self, from: At, until: At) -> bool {
         let since = self
             .rule
             .certain_since(until, |it| *it == Some(Rule::Ample));
@@ -32,6 +41,12 @@ impl Record {
             let is_raise = *old == Some(Rule::ShortPeriod) && new.is_some() && new != old;
             is_raise && change.sent < expired && change.overlaps(read)
         })
+    }
+
+    /// Whether a longer period can have saved messages that only the hold after a long stop has kept.
+    fn is_raised_during_a_hold(&self, span: Span) -> bool {
+        self.long_stop.is_some_and(|it| it.ended < span.answered)
+            && self.rule.changes_between(span.sent, span.answered)
     }
 
     /// Whether history may lack messages for a reader that starts after a message, or else with what is kept at `began`.
@@ -65,10 +80,16 @@ pub(super) fn is_complete(record: &Record, read: &HistoryRead, found: &mut Found
     }
     let is_limited =
         |device| record.may_be_withheld(device, &read.topic, Right::EarlierHistory, read.span);
-    if read.is_partial || read.device.is_some_and(is_limited) {
+    if read.is_partial
+        || read.device.is_some_and(is_limited)
+        || excuses(
+            "history is read during a jump",
+            record.may_run_ahead(read.span),
+        )
+    {
         return;
     }
-    for (id, message) in record.accepted(&read.topic, answered) {
+    for (id, message) in record.stored(&read.topic, answered) {
         let is_wanted = message.span.precedes(read.span)
             && record.is_of(id, read.kinds)
             && read.only_sender.is_none_or(|it| message.user == Some(it))
@@ -77,7 +98,8 @@ pub(super) fn is_complete(record: &Record, read: &HistoryRead, found: &mut Found
             continue;
         }
         let sent_ms = EPOCH_MS + message.span.sent.time.as_millis() as u64;
-        if record.keeps_all(message.span.sent, answered) && !record.may_be_undone(message.span) {
+        if record.has_ample_rule(message.span.sent, answered) && !record.may_be_undone(message.span)
+        {
             violate("an acknowledged message is in history", &id);
         } else if read.after.is_some() && !read.has_gap {
             violate("a page reports a gap", &id);
@@ -151,6 +173,8 @@ pub(super) fn has_nothing_else(record: &Record, read: &HistoryRead, found: &mut 
                 && !it.messages.contains(id)
                 && !record.may_be_undone(between)
                 && !record.expires_during_a_raise(*id, it.span)
+                && !record.may_run_ahead(it.span)
+                && !record.is_raised_during_a_hold(between)
         };
         let broken = if message.topic != read.topic
             || !message.is_replicated()
@@ -164,7 +188,7 @@ pub(super) fn has_nothing_else(record: &Record, read: &HistoryRead, found: &mut 
             "a page starts where it is asked to"
         } else if !record.is_of(*id, read.kinds) {
             "a page has only the kinds that it is asked for"
-        } else if record.erased(*id).min(record.expired(message)) < read.span.sent {
+        } else if record.erased(*id).min(record.hidden(message)) < read.span.sent {
             "an erased or expired message is not in history"
         } else if earlier.iter().any(was_gone) {
             "a message never returns to history"

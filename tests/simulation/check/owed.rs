@@ -124,12 +124,14 @@ pub(super) fn queued<'a>(record: &Record, session: &'a Session) -> Vec<(MessageI
         let is_skipped = |message: &Message| {
             later.iter().any(|it| matches!(it.kind, Kind::Replay(Some(after)) if !follows(record, message, after)))
         };
-        let all = record.promised(filter, At::NEVER);
+        let all = record.stored(filter, At::NEVER);
         let covered = all.filter(|(_, it)| {
             from < it.span.sent
                 && it.span.answered < until
                 && !is_skipped(it)
                 && !record.may_be_hidden(device, it)
+                && !record.may_be_undone(it.span)
+                && !record.may_be_skipped_by(device, it)
         });
         owed.extend(covered.map(|it| (it.0, filter)));
     };
@@ -244,7 +246,7 @@ fn keeps_its_queue(session: &Session, index: usize) -> bool {
 }
 
 /// The CONNACK of the device's first connection after this moment.
-fn reconnected(record: &Record, device: usize, after: At) -> At {
+pub(super) fn reconnected(record: &Record, device: usize, after: At) -> At {
     let later = record
         .connections_of(device)
         .filter(|it| after < it.span.sent);

@@ -39,9 +39,12 @@ pub(super) fn are_delivered(record: &Record, session: &Session, found: &mut Foun
         {
             continue;
         }
-        let before = record
-            .promised(&it.filter, At::NEVER)
-            .filter(|(_, message)| message.retain && message.span.precedes(it.span));
+        let before = record.stored(&it.filter, At::NEVER).filter(|(_, message)| {
+            message.retain
+                && message.span.precedes(it.span)
+                && !record.may_be_undone(message.span)
+                && !record.may_seem_expired(message, since)
+        });
         let before: BTreeSet<_> = before.map(|it| it.0).collect();
         for topic in before
             .iter()

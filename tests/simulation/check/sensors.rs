@@ -36,7 +36,7 @@ pub(super) fn lists_are_accurate(record: &Record, found: &mut Found) {
         {
             violate("readings keep their order", index);
         }
-        if !list.is_whole {
+        if !list.is_whole || (is_stored && record.may_run_ahead(list.span)) {
             continue;
         }
         for (index, reading) in record.owed_readings(list.span) {

@@ -69,6 +69,17 @@ pub(super) fn sink_gets_all(record: &Record, found: &mut Found) {
     }
 }
 
+pub(super) fn sink_gets_nothing_expired(record: &Record, found: &mut Found) {
+    let Some(stop) = record.long_stop else {
+        return;
+    };
+    for id in &record.sunk[stop.sunk..] {
+        if record.hidden(record.message(*id)) < stop.ended {
+            found.add("an expired message is not delivered to the sink", id);
+        }
+    }
+}
+
 /// A receiver that merely fails, or closes connections, loses no message.
 pub(super) fn sink_gives_up_nothing_else(record: &Record, found: &mut Found) {
     for id in record

@@ -14,7 +14,7 @@ use std::time::Duration;
 use libc::{clockid_t, off64_t, pthread_t, timespec};
 
 use super::threads::{self, Thread, is_simulated};
-use super::{EPOCH_MS, below_home, now, random};
+use super::{EPOCH_MS, below_home, now, random, true_time};
 
 /// The monotonic clock at the start. Code that subtracts from the current instant needs a past.
 const BOOTED: Duration = Duration::from_secs(1_000_000);
@@ -181,8 +181,9 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_i
         libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE => {
             let skew_ms = threads::process().map_or(0, |it| it.skew_ms.load(Relaxed));
             let epoch_ms = EPOCH_MS.saturating_add_signed(skew_ms);
-            Duration::from_millis(epoch_ms) + now()
+            Duration::from_millis(epoch_ms) + true_time()
         }
+        libc::CLOCK_BOOTTIME => BOOTED + true_time(),
         _ => BOOTED + now(),
     };
     unsafe {

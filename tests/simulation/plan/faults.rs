@@ -44,6 +44,11 @@ pub(crate) enum Fault {
     },
     /// The same on all machines, with the milliseconds that they are ahead.
     WrongClocks(i64),
+    /// All machines sleep for a minute. It needs a plan without wrong clocks.
+    Sleep,
+    /// All nodes are down for the duration and 20 minutes, so the rest of the run is a hold. It
+    /// occurs only once in a plan.
+    LongStop,
     /// The sink's receiver and the service of the publish check fail.
     FailReceiver,
     Drain(usize),

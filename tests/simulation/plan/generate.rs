@@ -199,6 +199,7 @@ impl Plan {
         it.maybe_add_connection_events();
         it.maybe_add_sensors();
         it.maybe_add_logouts();
+        it.maybe_let_time_pass();
         it.maybe_fill_memory_instead();
         it.plan
     }

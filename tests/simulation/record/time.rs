@@ -24,7 +24,7 @@ impl At {
 
     pub(crate) fn now() -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(1);
-        let (time, number) = (os::now(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let (time, number) = (os::true_time(), NEXT.fetch_add(1, Ordering::Relaxed));
         Self { time, number }
     }
 

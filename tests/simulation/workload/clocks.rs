@@ -1,20 +1,32 @@
-//! Sets clocks wrong, and corrects them. The checker judges lifetimes and due times by the true time.
+//! Sets clocks wrong and corrects them, and lets time pass while no node runs. The checker
+//! judges lifetimes and due times by the true time.
 
+use std::num::NonZeroU16;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use futures::future::join;
-use tokio::time::sleep;
+use anyhow::{Context as _, bail};
+use futures::future::{join, join_all};
+use magpie_codec::{ConnectProperties, Packet};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
 
 use super::api::Request;
+use super::slowness::canary::{Canary, SUPERUSER};
 use crate::machine::Machine;
-use crate::record::{At, Span, Violation, WrongClock};
+use crate::os;
+use crate::record::{At, LongStop, Span, Violation, WrongClock};
 use crate::story::count;
 use crate::world::World;
 
 /// A clock that is this far off raises an alarm, also on long links.
 const NOTICED_FROM_MS: u64 = 2000;
 const NOTICED_WITHIN: Duration = Duration::from_secs(5);
+const SLEEP: Duration = Duration::from_secs(60);
+/// Longer than the default of `cluster.clock_hold`, and than the usual lifetime of a message.
+const LONG_STOP: Duration = Duration::from_secs(20 * 60);
+/// No wildcard of a device matches a topic that begins with `$`.
+const SLEEPER: &str = "$sleeper/inbox";
 
 /// Whether the other clocks are a majority if one is wrong.
 pub(super) const fn outvote_one(world: &World) -> bool {
@@ -46,6 +58,84 @@ pub(super) async fn of_one(
     join(jumping, expect_alarm(world, machine, ahead_ms))
         .await
         .1
+}
+
+pub(super) async fn stop_for_long(world: &World, time: Duration) {
+    world.machines.iter().for_each(Machine::kill);
+    let stopping = async {
+        // The receivers read what the nodes have sent.
+        sleep(NOTICED_WITHIN).await;
+        os::sleep(LONG_STOP);
+        let mut record = world.record.borrow_mut();
+        record.long_stop = Some(LongStop {
+            ended: At::now(),
+            sunk: record.sunk.len(),
+        });
+    };
+    let all = world.machines.iter();
+    let down = all.map(|it| it.keep_down(NOTICED_WITHIN + time));
+    join(stopping, join_all(down)).await;
+}
+
+/// A sleep is no jump, and a message that has waited through it for a connected client expires.
+pub(super) async fn sleep_all(world: &World) -> Result<(), Violation> {
+    let node = world.any_node();
+    let reader = queue_behind_the_window(node).await;
+    os::sleep(SLEEP);
+    if let Ok(reader) = reader
+        && let Ok(payload) = second_message(node, reader).await
+    {
+        count("sleep: a waiting message is checked");
+        if payload != "fresh" {
+            return Err(Violation::new(
+                "an expired message is not delivered",
+                payload,
+            ));
+        }
+    }
+    sleep(NOTICED_WITHIN).await;
+    let alarms = Request::new("GET", "alarms").text(node).await;
+    if alarms.contains("time jump") {
+        return Err(Violation::new("a sleep is no jump", alarms));
+    }
+    Ok(())
+}
+
+/// Returns a client that has not acknowledged one message, so that a short-lived one waits.
+async fn queue_behind_the_window(node: usize) -> anyhow::Result<Canary> {
+    let claims = json!({"sub": SUPERUSER, "root": true});
+    let mut reader = Canary::open(node, "sleeper", claims, |connect| {
+        connect.properties = Some(Box::new(ConnectProperties {
+            receive_maximum: Some(NonZeroU16::MIN),
+            ..ConnectProperties::default()
+        }));
+    })
+    .await?;
+    reader.subscribe(SLEEPER).await?;
+    publish(node, "first", 3600).await?;
+    publish(node, "stale", 30).await?;
+    sleep(Duration::from_secs(1)).await;
+    Ok(reader)
+}
+
+async fn second_message(node: usize, mut reader: Canary) -> anyhow::Result<String> {
+    publish(node, "fresh", 3600).await?;
+    let deadline = Instant::now() + NOTICED_WITHIN;
+    reader.receive(deadline).await?;
+    let Some(Packet::Publish(second)) = reader.receive(deadline).await? else {
+        bail!("no second message");
+    };
+    reader.disconnect().await;
+    Ok(String::from_utf8_lossy(&second.payload).into())
+}
+
+async fn publish(node: usize, payload: &str, expiry_s: u32) -> anyhow::Result<()> {
+    let message = json!({"topic": SLEEPER, "payload": payload, "qos": 1, "expiry_s": expiry_s});
+    let answer = Request::new("POST", "publish")
+        .with(message)
+        .ask(node)
+        .await;
+    answer.map(drop).context("a publish has failed")
 }
 
 async fn jump(

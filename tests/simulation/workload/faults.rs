@@ -220,6 +220,8 @@ pub(super) async fn apply(
         }
         Fault::WrongClock { node, ahead_ms } => clocks::of_one(world, node, ahead_ms, time).await?,
         Fault::WrongClocks(ahead_ms) => clocks::of_all(world, ahead_ms, time).await,
+        Fault::Sleep => Box::pin(clocks::sleep_all(world)).await?,
+        Fault::LongStop => clocks::stop_for_long(world, time).await,
         Fault::FailReceiver => {
             let mut span = Span::begin();
             world.receiver_faults.update(|it| it + 1);

@@ -213,7 +213,7 @@ fn issue(user: &str) -> Value {
 }
 
 fn now_s() -> u64 {
-    (EPOCH_MS + os::now().as_millis() as u64) / 1000
+    (EPOCH_MS + os::true_time().as_millis() as u64) / 1000
 }
 
 /// Connects so that the token can be renewed.

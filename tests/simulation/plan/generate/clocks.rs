@@ -1,6 +1,7 @@
 //! Generates wrong clocks. One wrong clock must have no effect, so it also goes into plans that have no other fault.
 
 use super::Generator;
+use super::shape::needs_no_spare_replica;
 use crate::plan::{Action, Fault, Step};
 
 impl Generator {
@@ -21,18 +22,44 @@ impl Generator {
             }
             _ => return,
         }
-        // A clock can harm only a message with a lifetime.
-        for (_, step) in &mut self.plan.steps {
-            if let Step::Device(_, Action::Publish { expiry_s, .. }) = step {
-                expiry_s.get_or_insert(900);
-            }
-        }
+        self.limit_lifetimes();
         // What was stamped by a clock that was ahead, and not outvoted, may outlive the run.
         let mut steps = self.plan.steps.iter();
         if self.plan.nodes < 3
             || steps.any(|it| matches!(it.1, Step::Fault(Fault::WrongClocks(_), _)))
         {
             self.plan.empty_within_s = None;
+        }
+    }
+
+    /// Adds a sleep or a long stop. The steps that observe the cluster measure time themselves, so
+    /// they must not see either.
+    pub(super) fn maybe_let_time_pass(&mut self) {
+        let is_suitable = |(_, step): &(u64, Step)| match step {
+            Step::Fault(Fault::WrongClock { .. } | Fault::WrongClocks(_), _) => false,
+            Step::Fault(fault, _) => needs_no_spare_replica(fault),
+            _ => true,
+        };
+        if self.plan.wrong_clock.is_some() || !self.plan.steps.iter().all(is_suitable) {
+            return;
+        }
+        match self.rng.u8(..3) {
+            0 => self.insert_anywhere(Fault::Sleep),
+            1 => {
+                self.insert_anywhere(Fault::LongStop);
+                self.limit_lifetimes();
+                self.plan.empty_within_s = None;
+            }
+            _ => {}
+        }
+    }
+
+    /// A clock can harm only a message with a lifetime.
+    fn limit_lifetimes(&mut self) {
+        for (_, step) in &mut self.plan.steps {
+            if let Step::Device(_, Action::Publish { expiry_s, .. }) = step {
+                expiry_s.get_or_insert(900);
+            }
         }
     }
 

@@ -68,7 +68,7 @@ impl Generator {
     }
 }
 
-const fn needs_no_spare_replica(fault: &Fault) -> bool {
+pub(super) const fn needs_no_spare_replica(fault: &Fault) -> bool {
     matches!(
         fault,
         Fault::Stop(_)
@@ -85,6 +85,8 @@ const fn needs_no_spare_replica(fault: &Fault) -> bool {
             | Fault::Slow(_)
             | Fault::WrongClock { .. }
             | Fault::WrongClocks(_)
+            | Fault::Sleep
+            | Fault::LongStop
             | Fault::FailReceiver
     )
 }
