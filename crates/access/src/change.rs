@@ -132,6 +132,26 @@ pub enum Change {
         /// The later reading.
         later_ms: u64,
     },
+    /// Removes a bounded number of revocations that have ended. Open-ended ones raise the lowest
+    /// `iat` of all users. Since data format 9.
+    EndRevocations {
+        /// The earlier reading of cluster time, in Unix milliseconds.
+        now_ms: u64,
+        /// Every token that was issued before this Unix time, in seconds, has expired.
+        expired_before_s: u64,
+    },
+    /// Removes a user's revocation, so that its tokens are valid again. Since data format 9.
+    LiftRevocation {
+        /// The user name in the tokens.
+        user: String,
+    },
+    /// Removes the lowest `iat` that ended revocations have left. Since data format 9.
+    LiftLowestIat,
+    /// Keeps only a digest of the name in a user's revocation. Since data format 9.
+    EraseRevokedName {
+        /// The user name in the tokens.
+        user: String,
+    },
 }
 
 /// The precondition of [`Change::SetUser`].
@@ -152,6 +172,6 @@ pub enum Changed {
     Rule(RuleId),
     /// The rules have these numbers, in the order in which they were given.
     Rules(Vec<RuleId>),
-    /// There is no such user, rule, ban or API key.
+    /// There is no such user, rule, ban, revocation or API key.
     Absent,
 }

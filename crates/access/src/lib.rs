@@ -38,7 +38,7 @@ pub use own_rules::{OwnRule, OwnRules, Period};
 pub use password::{PASSWORD_BYTES_MAX, PasswordError, PasswordHash, SALT_BYTES, verify_nobody};
 pub use pattern::{PATTERN_BYTES_MAX, PATTERN_LEVELS_MAX, Pattern, PatternError};
 pub use policy::{Policy, needs_a_rule};
-pub use revocation::{REVOCATIONS_MAX, Revocation};
+pub use revocation::{REVOCATIONS_ASSURED, REVOCATIONS_MAX, Revocation};
 pub use rows::{Key, RowError};
 pub use rule::{Action, Effect, Rule, RuleId, Who};
 pub use scram::{SCRAM_ITERATIONS, ScramVerifier};
@@ -94,6 +94,11 @@ pub enum Error {
     /// The name is taken by a key that has not expired.
     #[error("an API key with this name already exists")]
     ApiKeyExists,
+    /// The table of revocations is full.
+    #[error(
+        "the limit of {REVOCATIONS_MAX} users with revoked tokens is reached: set or lower auth.jwt_lifetime_max, so that revocations end"
+    )]
+    RevocationsFull,
     /// A table is full.
     #[error("the limit of {0} {1} is reached")]
     Full(usize, &'static str),

@@ -2,36 +2,55 @@
 //!
 //! They are not bans: a backend may add them, and a new ban would replace that of an operator.
 
-use std::borrow::Cow;
+mod expiry;
+mod table;
 
 use magpie_codec::Text;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
-use crate::name::{NAME_BYTES_MAX, NameError, check_name};
-use crate::{Changed, Error, Key, Snapshot, Tables};
+use crate::name::{NameError, check_name};
+use crate::{Change, Changed, Error, Key, Snapshot, Tables};
+pub(crate) use expiry::Timeline;
+pub(crate) use table::Revocations;
+use table::{Entry, digest_of};
 
 /// The maximum number of users with a revocation. At the limit, existing ones can still be renewed.
-pub const REVOCATIONS_MAX: usize = 100_000;
+pub const REVOCATIONS_MAX: usize = 1_000_000;
+/// The table holds this many revocations in data format 8, and at the ceiling of memory.
+pub const REVOCATIONS_ASSURED: usize = 100_000;
 /// A revocation that begins further in the future was made by a wrong clock. This is well above the
 /// difference between the cluster times of two nodes.
 const AHEAD_S_MAX: u64 = 15;
-/// Begins the key of a long name. No user name contains this character.
-const DIGEST_MARK: char = '\0';
+/// The stored duration of an open-ended revocation. Release 0.7.0 enforces it too.
+const OPEN_S: u64 = 10 * Revocation::FOR_S_MAX;
+/// Release 0.7.0 stored this duration if the caller gave none, so it also means open-ended.
+const FORMER_DEFAULT_S: u64 = 30 * 86_400;
 
 /// The revocation of one user's tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revocation {
     /// A token needs an `iat` of at least this Unix time, in seconds.
     pub valid_from_s: u64,
-    /// The Unix time in milliseconds at which the revocation ends.
+    /// The Unix time in milliseconds at which the revocation ends, unless it is
+    /// [open-ended](Self::is_open_ended).
     pub until_ms: u64,
 }
 
 impl Revocation {
-    /// Revokes the tokens that were issued until `now_ms`, for `for_s` seconds.
+    /// The longest duration that a caller can choose.
+    pub const FOR_S_MAX: u64 = 36_500 * 86_400;
+
+    /// Revokes the tokens that were issued until `now_ms`: for `for_s` seconds, or open-ended.
     #[must_use]
-    pub const fn new(now_ms: u64, for_s: u64) -> Self {
+    pub const fn starting(now_ms: u64, for_s: Option<u64>) -> Self {
+        match for_s {
+            None => Self::new(now_ms, OPEN_S),
+            Some(FORMER_DEFAULT_S) => Self::new(now_ms, FORMER_DEFAULT_S + 1),
+            Some(for_s) => Self::new(now_ms, for_s),
+        }
+    }
+
+    const fn new(now_ms: u64, for_s: u64) -> Self {
         // A token of the current second may be older than the revocation.
         let valid_from_s = now_ms / 1000 + 1;
         Self {
@@ -51,10 +70,27 @@ impl Revocation {
         }
     }
 
+    /// Whether it lasts until no earlier token can be valid, and not for a chosen duration.
+    #[must_use]
+    pub const fn is_open_ended(&self) -> bool {
+        let for_s = (self.until_ms / 1000).saturating_sub(self.valid_from_s);
+        for_s > Self::FOR_S_MAX || for_s == FORMER_DEFAULT_S
+    }
+
+    /// When it ends, in Unix milliseconds, if no token is valid for more than `validity_s`.
+    #[must_use]
+    pub fn ends_ms(&self, validity_s: Option<u64>) -> u64 {
+        if !self.is_open_ended() {
+            return self.until_ms;
+        }
+        let for_s = validity_s.unwrap_or(OPEN_S).min(OPEN_S);
+        self.valid_from_s.saturating_add(for_s).saturating_mul(1000)
+    }
+
     /// Whether a token with this `iat` is refused at `now_ms`.
     #[must_use]
     pub fn refuses(&self, issued_s: Option<u64>, now_ms: u64) -> bool {
-        now_ms < self.until_ms && issued_s < Some(self.valid_from_s)
+        (self.is_open_ended() || now_ms < self.until_ms) && issued_s < Some(self.valid_from_s)
     }
 
     /// The revocation that refuses all tokens that either of the two refuses.
@@ -77,53 +113,63 @@ impl Revocation {
     }
 }
 
-/// The key of a user's revocation. A digest stands for a long name, so that the table stays small.
-fn key_of(user: &str) -> Cow<'_, str> {
-    if user.len() <= NAME_BYTES_MAX {
-        return Cow::Borrowed(user);
-    }
-    let digest = Sha256::digest(user.as_bytes());
-    let digits = digest.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    let digits = digits.filter_map(|digit| char::from_digit(digit.into(), 16));
-    Cow::Owned(std::iter::once(DIGEST_MARK).chain(digits).collect())
-}
-
 impl Tables {
     pub(crate) fn revoke_tokens(
         &mut self,
-        user: String,
+        user: &str,
         new: Revocation,
         touched: &mut Vec<Key>,
     ) -> Result<Changed, Error> {
-        Revocation::check_user(&user)?;
-        let user = key_of(&user).into_owned();
-        let revocations = &mut self.now.revocations;
-        let known = revocations.get(&user).copied();
-        if known.is_none() && revocations.len() >= REVOCATIONS_MAX {
-            return Err(Error::Full(REVOCATIONS_MAX, "users with revoked tokens"));
+        Revocation::check_user(user)?;
+        let known = self.now.revocation(user);
+        if known.is_none() && self.now.revocation_count() >= REVOCATIONS_MAX {
+            return Err(Error::RevocationsFull);
         }
         let merged = known.map_or(new, |known| known.merged(new));
         if known != Some(merged) {
-            revocations.insert(user.clone(), merged);
-            touched.push(Key::Revocation(user));
+            self.put_revocation(Entry::new(user, merged), touched);
         }
         Ok(Changed::Done)
     }
 
-    pub(crate) fn tidy_revocations(
-        &mut self,
-        earlier_ms: u64,
-        later_ms: u64,
-        touched: &mut Vec<Key>,
-    ) {
-        let untidy = self.now.untidy_revocations(earlier_ms, later_ms);
-        for (user, tidied) in Vec::from_iter(untidy.map(|(user, it)| (user.clone(), it))) {
-            match tidied {
-                Some(tidied) => self.now.revocations.insert(user.clone(), tidied),
-                None => self.now.revocations.remove(&user),
+    pub(crate) fn lift_revocation(&mut self, user: &str, touched: &mut Vec<Key>) -> Changed {
+        let lifted = self.take_revocation(&digest_of(user), touched);
+        lifted.map_or(Changed::Absent, |_| Changed::Done)
+    }
+
+    pub(crate) fn erase_revoked_name(&mut self, user: &str, touched: &mut Vec<Key>) {
+        let known = self.now.revocations.get(&digest_of(user));
+        if let Some(entry) = known.filter(|it| it.name.is_some()) {
+            let nameless = Entry {
+                name: None,
+                ..*entry
             };
-            touched.push(Key::Revocation(user));
+            self.put_revocation(nameless, touched);
         }
+    }
+
+    /// Loads the row with this key. Returns `None` if the key is invalid.
+    pub(crate) fn load_revocation(&mut self, key: &str, revocation: Revocation) -> Option<()> {
+        self.insert_revocation(Entry::of_row(key, revocation)?);
+        Some(())
+    }
+
+    fn put_revocation(&mut self, entry: Entry, touched: &mut Vec<Key>) {
+        self.take_revocation(&entry.digest, touched);
+        touched.push(entry.key());
+        self.insert_revocation(entry);
+    }
+
+    fn insert_revocation(&mut self, entry: Entry) {
+        self.revocation_times.add(&entry);
+        self.now.revocations.insert(entry);
+    }
+
+    fn take_revocation(&mut self, digest: &table::Digest, touched: &mut Vec<Key>) -> Option<Entry> {
+        let entry = self.now.revocations.remove(digest)?;
+        self.revocation_times.remove(&entry);
+        touched.push(entry.key());
+        Some(entry)
     }
 }
 
@@ -131,20 +177,37 @@ impl Snapshot {
     /// The revocation of this user's tokens. It may have ended a moment ago.
     #[must_use]
     pub fn revocation(&self, user: &str) -> Option<Revocation> {
-        self.revocations.get(&*key_of(user)).copied()
+        if self.revocation_count() == 0 {
+            return None;
+        }
+        Some(self.revocations.get(&digest_of(user))?.revocation)
     }
 
     /// The number of users with a revocation.
     #[must_use]
     pub const fn revocation_count(&self) -> usize {
-        self.revocations.len()
+        self.revocations.len
+    }
+
+    /// Whether a change would add a revocation beyond the first [`REVOCATIONS_ASSURED`].
+    #[must_use]
+    pub fn exceeds_assured_revocations(&self, change: &Change) -> bool {
+        self.revocation_count() >= REVOCATIONS_ASSURED
+            && matches!(change, Change::RevokeTokens { user, .. } if self.revocation(user).is_none())
+    }
+
+    /// Whether a token with this `iat` may be one that an ended revocation has refused. That is so
+    /// for the tokens of all users, because the tables no longer know whose revocation it was.
+    #[must_use]
+    pub fn is_below_lowest_iat(&self, issued_s: Option<u64>) -> bool {
+        issued_s.unwrap_or(0) < self.lowest_iat_s
     }
 
     /// The users whose revocation is new or has changed since an older snapshot. `None` stands
-    /// for a name of more than [`NAME_BYTES_MAX`] bytes, which is not stored.
+    /// for a name that is not stored, because it is long or its user is erased.
     pub fn revoked_since<'a>(&'a self, older: &'a Self) -> impl Iterator<Item = Option<&'a str>> {
-        let keys = self.revocations.changed_since(&older.revocations);
-        keys.map(|key| (!key.starts_with(DIGEST_MARK)).then_some(key.as_str()))
+        let changed = self.revocations.changed_since(&older.revocations);
+        changed.map(|it| it.name.as_deref())
     }
 
     /// Whether the users, ACL rules and bans are certainly those of an older snapshot.
@@ -153,24 +216,6 @@ impl Snapshot {
         self.rules_revision == older.rules_revision
             && self.users.is_clone_of(&older.users)
             && self.bans.is_clone_of(&older.bans)
-    }
-
-    /// Whether [`Change::TidyRevocations`](crate::Change::TidyRevocations) would change anything.
-    #[must_use]
-    pub fn has_untidy_revocations(&self, earlier_ms: u64, later_ms: u64) -> bool {
-        let mut untidy = self.untidy_revocations(earlier_ms, later_ms);
-        untidy.next().is_some()
-    }
-
-    fn untidy_revocations(
-        &self,
-        earlier_ms: u64,
-        later_ms: u64,
-    ) -> impl Iterator<Item = (&String, Option<Revocation>)> {
-        self.revocations.iter().filter_map(move |(user, known)| {
-            let tidied = known.tidied(earlier_ms, later_ms);
-            (tidied != Some(*known)).then_some((user, tidied))
-        })
     }
 }
 

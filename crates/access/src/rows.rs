@@ -20,8 +20,10 @@ pub enum Key {
     Ban(BanTarget),
     /// An API key, by name. Since data format 4.
     ApiKey(String),
-    /// A revocation of tokens, by user name. Since data format 8.
+    /// A revocation of tokens, by user name or its digest. Since data format 8.
     Revocation(String),
+    /// The lowest `iat` of all tokens. Since data format 9.
+    LowestIat,
 }
 
 /// The row is not in a format that this version or an earlier one writes.
@@ -37,6 +39,7 @@ mod kind {
     pub(super) const BAN: u8 = b'b';
     pub(super) const API_KEY: u8 = b'k';
     pub(super) const REVOCATION: u8 = b't';
+    pub(super) const LOWEST_IAT: u8 = b'i';
 }
 
 #[derive(Serialize, Deserialize)]
@@ -58,6 +61,7 @@ impl Key {
             Self::Ban(target) => with(kind::BAN, target.to_string().as_bytes()),
             Self::ApiKey(name) => with(kind::API_KEY, name.as_bytes()),
             Self::Revocation(user) => with(kind::REVOCATION, user.as_bytes()),
+            Self::LowestIat => with(kind::LOWEST_IAT, &[]),
         }
     }
 
@@ -78,6 +82,7 @@ impl Key {
             kind::BAN => Ok(Self::Ban(text()?.parse().map_err(|_| RowError)?)),
             kind::API_KEY => Ok(Self::ApiKey(text()?.to_owned())),
             kind::REVOCATION => Ok(Self::Revocation(text()?.to_owned())),
+            kind::LOWEST_IAT => Ok(Self::LowestIat),
             _ => Err(RowError),
         }
     }
@@ -89,14 +94,14 @@ impl Tables {
         let counters = (self.now.revision > 0).then_some(Key::Counters);
         let users = self.now.users.iter();
         let bans = self.now.bans.iter();
-        let revocations = self.now.revocations.iter();
         counters
             .into_iter()
             .chain(users.map(|(name, _)| Key::User(name.clone())))
             .chain(self.now.rules.keys().map(|id| Key::Rule(*id)))
             .chain(bans.map(|(target, _)| Key::Ban(target.clone())))
             .chain(self.now.api_keys.keys().cloned().map(Key::ApiKey))
-            .chain(revocations.map(|(user, _)| Key::Revocation(user.clone())))
+            .chain(self.now.revocations.keys())
+            .chain((self.now.lowest_iat_s > 0).then_some(Key::LowestIat))
     }
 
     /// The current value of a row, or `None` if the row does not exist.
@@ -114,7 +119,8 @@ impl Tables {
             Key::Rule(id) => self.now.rules.get(id).map(to_json),
             Key::Ban(target) => self.now.bans.get(target).map(to_json),
             Key::ApiKey(name) => self.now.api_keys.get(name).map(|key| to_json(&**key)),
-            Key::Revocation(user) => self.now.revocations.get(user).map(to_json),
+            Key::Revocation(key) => self.now.revocations.row(key).map(to_json),
+            Key::LowestIat => (self.now.lowest_iat_s > 0).then(|| to_json(&self.now.lowest_iat_s)),
         }
     }
 
@@ -136,9 +142,11 @@ impl Tables {
             Key::Rule(id) => {
                 Arc::make_mut(&mut self.now.rules).insert(id, from_json(value)?);
             }
-            Key::Revocation(user) => {
-                self.now.revocations.insert(user, from_json(value)?);
+            Key::Revocation(key) => {
+                let loaded = self.load_revocation(&key, from_json(value)?);
+                loaded.ok_or(RowError)?;
             }
+            Key::LowestIat => self.now.lowest_iat_s = from_json(value)?,
             Key::Ban(target) => self.put_ban(target, from_json(value)?),
             Key::ApiKey(name) => {
                 Arc::make_mut(&mut self.now.api_keys).insert(name, Arc::new(from_json(value)?));

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use crate::ban::REASON_BYTES_MAX;
 use crate::name::check_name;
+use crate::revocation::{Revocations, Timeline};
 use crate::shards::Shards;
-use crate::{
-    ApiKey, Ban, BanTarget, Change, Changed, Error, Key, Revocation, Rule, RuleId, User, UserIs,
-};
+use crate::{ApiKey, Ban, BanTarget, Change, Changed, Error, Key, Rule, RuleId, User, UserIs};
 
 /// The maximum number of users in a cluster. A further one is refused with [`Error::Full`].
 pub const USERS_MAX: usize = 1_000_000;
@@ -25,6 +24,7 @@ pub struct Tables {
     pub(crate) last_rule: RuleId,
     /// The temporary bans, ordered by expiry.
     ban_ends: BTreeSet<(u64, BanTarget)>,
+    pub(crate) revocation_times: Timeline,
 }
 
 /// An immutable view of the tables at one point in time. It is cheap to take.
@@ -33,8 +33,9 @@ pub struct Snapshot {
     pub(crate) users: Shards<String, Arc<User>>,
     pub(crate) rules: Arc<BTreeMap<RuleId, Rule>>,
     pub(crate) bans: Shards<BanTarget, Ban>,
-    /// By user name.
-    pub(crate) revocations: Shards<String, Revocation>,
+    pub(crate) revocations: Revocations,
+    /// Every token needs at least this `iat`; 0 until an open-ended revocation has ended.
+    pub(crate) lowest_iat_s: u64,
     /// The number of banned networks per address family and prefix length.
     pub(crate) networks: Arc<BTreeMap<(bool, u8), usize>>,
     pub(crate) api_keys: Arc<BTreeMap<String, Arc<ApiKey>>>,
@@ -127,7 +128,23 @@ impl Tables {
             Change::SetApiKey { key } => self.set_api_key(key, touched),
             Change::RemoveApiKey { name } => Ok(self.remove_api_key(name, touched)),
             Change::RevokeTokens { user, revocation } => {
-                self.revoke_tokens(user, revocation, touched)
+                self.revoke_tokens(&user, revocation, touched)
+            }
+            Change::EndRevocations {
+                now_ms,
+                expired_before_s,
+            } => {
+                self.end_revocations(now_ms, expired_before_s, touched);
+                Ok(Changed::Done)
+            }
+            Change::LiftRevocation { user } => Ok(self.lift_revocation(&user, touched)),
+            Change::LiftLowestIat => {
+                self.set_lowest_iat(0, touched);
+                Ok(Changed::Done)
+            }
+            Change::EraseRevokedName { user } => {
+                self.erase_revoked_name(&user, touched);
+                Ok(Changed::Done)
             }
             Change::TidyRevocations {
                 revision,
@@ -377,7 +394,7 @@ impl Snapshot {
         let mut tables = Tables {
             now: self.clone(),
             last_rule: last_rule.unwrap_or_default(),
-            ban_ends: BTreeSet::new(),
+            ..Tables::default()
         };
         let mut touched = Vec::new();
         for id in removed {

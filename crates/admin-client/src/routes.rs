@@ -128,6 +128,8 @@ routes! {
     fn erase_user(name) = DELETE "/users/{name}/data", query: erase::Params => erase::Erased;
     fn revoke_tokens(name) = DELETE "/users/{name}/tokens", query: tokens::Params
         => tokens::RevokedTokens;
+    fn lift_revocation(name) = DELETE "/users/{name}/revocation" => ();
+    fn lift_lowest_iat() = DELETE "/lowest-iat" => ();
 
     fn rules() = GET "/acl", query: acl::Params => acl::RuleList;
     fn add_rule() = POST "/acl", body: acl::NewRule => Value;

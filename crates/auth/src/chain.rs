@@ -56,6 +56,13 @@ impl Authenticator {
         })
     }
 
+    /// Applies the settings that can change at run time, for new logins.
+    pub fn reconfigure(&self, config: &AuthConfig) {
+        if let Some(jwt) = &self.jwt {
+            jwt.reconfigure(config);
+        }
+    }
+
     /// Reads a file again, for new logins, and returns warnings. It blocks on file I/O.
     ///
     /// # Errors

@@ -54,8 +54,8 @@ pub struct AuthConfig {
     /// The accepted issuer (`iss`) of tokens, or a list of them. In an environment variable, separate URLs with commas. Default any.
     #[serde(deserialize_with = "issuers")]
     pub jwt_issuer: Vec<String>,
-    /// The accepted audiences (`aud`) of tokens; for Amazon Cognito, the app client ids. Without it, tokens that were issued for other services are
-    /// accepted too. Default any.
+    /// The accepted audiences (`aud`) of tokens; for Amazon Cognito, the app client ids. Without it, every token that names an audience is
+    /// refused. Default none.
     #[serde(deserialize_with = "list")]
     pub jwt_audience: Vec<String>,
     /// The claim with the user name. Default sub.
@@ -72,6 +72,11 @@ pub struct AuthConfig {
     pub jwt_superuser_claim: Option<String>,
     /// Whether tokens without an expiry time (`exp`) are refused. Default true.
     pub jwt_require_expiry: bool,
+    /// The longest lifetime of a token, from `iat` to `exp`. A token with a longer one, or without
+    /// these claims, is refused. Revocations of tokens then end after this time, and are otherwise
+    /// kept for good. 0s means no limit. Default 0s.
+    #[serde(with = "humantime_serde")]
+    pub jwt_lifetime_max: Duration,
     /// The clock skew that is tolerated for `exp` and `nbf`. Default 5s.
     #[serde(with = "humantime_serde")]
     pub jwt_leeway: Duration,
@@ -152,6 +157,7 @@ impl Default for AuthConfig {
             jwt_limits_claim: "limits".to_owned(),
             jwt_superuser_claim: None,
             jwt_require_expiry: true,
+            jwt_lifetime_max: Duration::ZERO,
             jwt_leeway: Duration::from_secs(5),
             http_url: None,
             http_token_file: None,
@@ -237,12 +243,11 @@ impl AuthConfig {
     /// Settings that are valid but risky.
     #[must_use]
     pub fn warnings(&self) -> Vec<Problem> {
-        let is_open = self.has_jwt() && self.jwt_audience.is_empty();
-        let warning = is_open.then(|| {
+        let lacks_audience = self.has_jwt() && self.jwt_audience.is_empty();
+        let warning = lacks_audience.then(|| {
             Problem::new(
                 "auth.jwt_audience",
-                "is not set: tokens that the same issuer made for other services are accepted too; set it to the audience (aud) of the \
-                 tokens for this cluster",
+                "is not set, so every token that names an audience (aud) is refused; set it to the audience of the tokens for this cluster",
             )
         });
         let mut warnings = Vec::from_iter(warning);
@@ -251,6 +256,13 @@ impl AuthConfig {
             warnings.push(Problem::new("auth.certificate_client_id", what));
         }
         warnings
+    }
+
+    /// For how long after its `iat` a token can be accepted; `None` if there is no limit.
+    #[must_use]
+    pub fn token_validity(&self) -> Option<Duration> {
+        let lifetime = self.jwt_lifetime_max;
+        (!lifetime.is_zero()).then(|| lifetime.saturating_add(self.jwt_leeway))
     }
 
     /// The setting that an authenticator needs, if it is not set.
@@ -318,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_for_anybody_are_warned_of() {
+    fn a_missing_audience_is_warned_of() {
         let mut config = AuthConfig::default();
         assert_eq!(config.warnings(), []);
         config.jwks = Some("https://issuer.example/keys".to_owned());

@@ -125,7 +125,9 @@ impl Identity {
     #[must_use]
     pub fn is_revoked(&self, policy: &Policy, now_ms: u64) -> bool {
         let user = self.subject.username.as_deref();
-        self.by == By::Jwt && user.is_some_and(|it| policy.is_revoked(it, self.issued_s, now_ms))
+        self.by == By::Jwt
+            && (policy.tables().is_below_lowest_iat(self.issued_s)
+                || user.is_some_and(|it| policy.is_revoked(it, self.issued_s, now_ms)))
     }
 
     /// Whether the identity is still valid under a newer policy: a user of the cluster must exist and be unchanged.

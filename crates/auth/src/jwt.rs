@@ -8,7 +8,7 @@ mod keys;
 mod signature;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
@@ -46,6 +46,8 @@ pub(crate) struct Jwt {
     audience: Vec<String>,
     leeway: Duration,
     must_expire: bool,
+    /// `auth.jwt_lifetime_max`, which can change at run time; `u64::MAX` if there is no limit.
+    lifetime_s_max: AtomicU64,
     username: String,
     client_id: Option<String>,
     acl: String,
@@ -70,6 +72,7 @@ impl Jwt {
             audience: config.jwt_audience.clone(),
             leeway: config.jwt_leeway,
             must_expire: config.jwt_require_expiry,
+            lifetime_s_max: lifetime_s_max(config).into(),
             username: config.jwt_username_claim.clone(),
             client_id: config.jwt_client_id_claim.clone(),
             acl: config.jwt_acl_claim.clone(),
@@ -78,6 +81,11 @@ impl Jwt {
             superuser: config.jwt_superuser_claim.clone(),
             has_warned_of_iat: AtomicBool::new(false),
         }))
+    }
+
+    pub(crate) fn reconfigure(&self, config: &AuthConfig) {
+        self.lifetime_s_max
+            .store(lifetime_s_max(config), Ordering::Relaxed);
     }
 
     /// Passes on a password that is not a token. A token is accepted or refused here.
@@ -161,7 +169,9 @@ impl Jwt {
 
     fn identity(&self, claims: &Claims, request: &Request) -> Result<Identity, Fault> {
         self.check_times(claims)?;
-        self.check_missing_audience(claims)?;
+        self.check_audience(claims)?;
+        let issued_s = self.issued_s(claims);
+        self.check_lifetime(claims, issued_s)?;
         let username = claims.get(&self.username).and_then(Value::as_str);
         let username = username.filter(|name| !name.is_empty());
         let username = username.and_then(|name| Text::try_from(name).ok());
@@ -179,7 +189,7 @@ impl Jwt {
         subject.own_rules = own_rules.map_err(|error| Fault::new(error.why, error.detail))?;
         Ok(Identity {
             expires_at: self.expiry(claims)?,
-            issued_s: self.issued_s(claims),
+            issued_s,
             by: By::Jwt,
             extras: Extras::read(
                 claims.get(&self.subscriptions),
@@ -191,8 +201,8 @@ impl Jwt {
         })
     }
 
-    /// The `iat`, unless it cannot be true: such a token would outlast every revocation. Only a
-    /// revocation reads the claim, so an invalid value is no reason to refuse the token.
+    /// The `iat`, unless it cannot be true: such a token would outlast every revocation. The claim
+    /// is optional, so an invalid value alone is no reason to refuse the token.
     fn issued_s(&self, claims: &Claims) -> Option<u64> {
         let whole_seconds = |value: &Value| value.as_f64().map(|it| it as u64);
         let issued_s = whole_seconds(claims.get("iat")?);
@@ -235,20 +245,46 @@ impl Jwt {
         Ok(())
     }
 
-    /// Checks the audience of a token without `aud`; the library has checked the others. Amazon Cognito's access tokens name their app client
-    /// in `client_id` instead.
-    fn check_missing_audience(&self, claims: &Claims) -> Result<(), Fault> {
-        if self.audience.is_empty() || claims.get("aud").is_some_and(|aud| !aud.is_null()) {
+    /// Checks `auth.jwt_lifetime_max`, in whole seconds.
+    fn check_lifetime(&self, claims: &Claims, issued_s: Option<u64>) -> Result<(), Fault> {
+        let lifetime_s_max = self.lifetime_s_max.load(Ordering::Relaxed);
+        if lifetime_s_max == u64::MAX {
             return Ok(());
         }
+        let Some((issued_s, expires_s)) = issued_s.zip(seconds(claims, "exp", NO_EXPIRY)?) else {
+            let why = "auth.jwt_lifetime_max needs a token with a valid iat and exp";
+            return Err(Fault::new(why, ""));
+        };
+        let lifetime_s = (expires_s as u64).saturating_sub(issued_s);
+        if lifetime_s > lifetime_s_max {
+            let why = "the token is valid for longer than auth.jwt_lifetime_max";
+            return Err(Fault::new(why, format!("{lifetime_s} s")));
+        }
+        Ok(())
+    }
+
+    /// Checks the audience, as far as the library has not: it only compares `aud` with a configured
+    /// one. Amazon Cognito's access tokens name their app client in `client_id` instead.
+    fn check_audience(&self, claims: &Claims) -> Result<(), Fault> {
         let text = |claim| claims.get(claim).and_then(Value::as_str);
-        match (text("token_use"), text("client_id")) {
-            (Some("access"), Some(id)) if self.audience.iter().any(|it| it == id) => Ok(()),
-            (Some("access"), Some(id)) => Err(Fault::new(
+        let app_client = text("client_id").filter(|_| text("token_use") == Some("access"));
+        let audience = claims.get("aud").filter(|aud| !aud.is_null());
+        if self.audience.is_empty() {
+            // RFC 7519, section 4.1.3: a recipient that is not in the audience must refuse the token.
+            let named = audience.map(Value::to_string);
+            let named = named.or_else(|| app_client.map(str::to_owned));
+            return named.map_or(Ok(()), |it| Err(Fault::new(UNEXPECTED_AUDIENCE, it)));
+        }
+        if audience.is_some() {
+            return Ok(());
+        }
+        match app_client {
+            Some(id) if self.audience.iter().any(|it| it == id) => Ok(()),
+            Some(id) => Err(Fault::new(
                 "the token is for another app client (client_id)",
                 id,
             )),
-            _ => Err(Fault::new(NO_AUDIENCE, "")),
+            None => Err(Fault::new(NO_AUDIENCE, "")),
         }
     }
 
@@ -264,6 +300,15 @@ impl Jwt {
 }
 
 type Claims = Map<String, Value>;
+
+const fn lifetime_s_max(config: &AuthConfig) -> u64 {
+    let lifetime = config.jwt_lifetime_max;
+    if lifetime.is_zero() {
+        u64::MAX
+    } else {
+        lifetime.as_secs()
+    }
+}
 
 /// The Unix time in a claim, if the token has it. `why` is the fault of any other value.
 fn seconds(claims: &Claims, name: &str, why: &'static str) -> Result<Option<f64>, Fault> {
@@ -286,6 +331,7 @@ struct Fault {
 const MALFORMED: &str = "the token is malformed";
 const NO_EXPIRY: &str = "the token has no valid expiry time (exp)";
 const NO_AUDIENCE: &str = "the token has no valid audience (aud)";
+const UNEXPECTED_AUDIENCE: &str = "the token names an audience, but auth.jwt_audience is not set";
 
 impl Fault {
     fn new(why: &'static str, what: impl Into<String>) -> Self {

@@ -12,6 +12,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use magpie_cluster::CertificateCheck;
 use magpie_codec::ReasonCode;
 use magpie_dial::TcpStream;
 use magpie_task::Backoff;
@@ -61,6 +62,13 @@ impl Acceptor {
     pub(crate) fn set_rates(&self, config: &Config) {
         self.gate.rates.set(connect_rates(config));
     }
+}
+
+/// Lets the scheduler look certificates up in this node's revocation lists.
+pub(crate) fn revocation_check(acceptor: &Arc<Acceptor>) -> CertificateCheck {
+    // The acceptor holds the cluster, which holds the check.
+    let acceptor = Arc::downgrade(acceptor);
+    Arc::new(move |clients| acceptor.upgrade()?.tls_files.are_revoked(clients).ok())
 }
 
 fn connect_rates(Config { listener, .. }: &Config) -> ConnectRates {

@@ -113,7 +113,7 @@ impl Listeners {
             return false;
         };
         let tls = self.get(number).tls.as_ref();
-        tls.is_some_and(|it| it.has_revoked(certificate))
+        tls.is_some_and(|it| it.has_revoked(&certificate.chain))
     }
 
     /// The anonymous access of the most open listener.

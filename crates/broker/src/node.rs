@@ -127,6 +127,8 @@ impl Node {
         let stop = CancellationToken::new();
         let shared = Arc::new(build_shared(config, cluster, access, memory, &stop)?);
         let acceptor = Arc::new(Acceptor::new(Arc::clone(&shared)));
+        let check = listener::revocation_check(&acceptor);
+        shared.cluster.scheduler.check_certificates_with(check);
         spawn_tasks(&shared, &acceptor, events, &stop);
         Ok(Self(OpaqueArc::new(Parts {
             shared,
@@ -196,6 +198,9 @@ impl Node {
     pub fn reconfigure(&self, config: &Config) {
         let shared = &self.0.shared;
         shared.checker.reconfigure(config);
+        shared.access.authenticator.reconfigure(&config.auth);
+        let validity = config.auth.token_validity();
+        shared.cluster.access.set_token_validity(validity);
         let limits = config.session.limits(shared.cluster.partitions());
         shared.sessions.limits.set(limits);
         if shared.current.set(config.clone()) {
@@ -319,7 +324,9 @@ impl Node {
 
     /// Counts the attached clients by what the settings require of them.
     pub async fn census(&self) -> Census {
-        self.scan(|all| census::take(&all.registry)).await
+        let leeway = self.config().auth.jwt_leeway;
+        self.scan(move |all| census::take(&all.registry, leeway))
+            .await
     }
 
     /// A client, if it is attached here.
@@ -375,6 +382,11 @@ impl Node {
     pub fn close_revoked(&self, user: &str) -> usize {
         let shared = &self.0.shared;
         revocation::count_revoked(&shared.access, &shared.clients.registry, user)
+    }
+
+    /// Resolves when the user's evicted connections can write nothing more.
+    pub async fn await_evicted(&self, user: &str) {
+        revocation::await_evicted(&self.0.shared.clients.registry, user).await;
     }
 
     /// Adds, changes or removes a subscription for a user's clients on this node, or for the client `only`. The result omits clients that are closing

@@ -38,7 +38,7 @@ use magpie_session::{Answer, Ticket};
 use magpie_state::partition::retry_digest;
 use magpie_state::{
     ClientId, Condition, Dedup, Epoch, Extensions, PartitionId, Position, Publish, PublishHead,
-    PublishKey, Reach, ScheduleRecord, Version,
+    PublishKey, Reach, Version,
 };
 
 use crate::delivery::fan_out::{Deliverer, Published};
@@ -460,25 +460,10 @@ impl Publisher {
                 batch.records.push_publish(&head, &outgoing.message)
             }
             Purpose::Scheduled(delay) => {
-                let Delay {
-                    seconds,
-                    permit,
-                    client_key,
-                    limits,
-                } = **delay;
                 // The clock's fraction of a millisecond must not make the message early.
-                let due_ms = self.deliverer.clock.later_ms() + 1 + u64::from(seconds) * 1000;
-                let mut publish = Publish::new(&head, Arc::clone(&outgoing.message));
-                publish.condition = client_key.map(|key| Condition::Permitted(permit, Some(key)));
-                batch.records.push(
-                    &ScheduleRecord::Add {
-                        due_ms,
-                        permit,
-                        limits,
-                        publish,
-                    }
-                    .into(),
-                );
+                let due_ms = self.deliverer.clock.later_ms() + 1 + u64::from(delay.seconds) * 1000;
+                let publish = Publish::new(&head, Arc::clone(&outgoing.message));
+                batch.records.push(&delay.record(due_ms, publish).into());
             }
         }
         batch.tickets.extend(outgoing.ticket);

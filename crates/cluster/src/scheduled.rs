@@ -6,7 +6,7 @@
 pub(crate) mod list;
 mod requests;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use magpie_chats::memberships::TopicMemberships;
@@ -18,7 +18,9 @@ use magpie_partitions::replica_task::{Partition, uncancelled};
 use magpie_partitions::stream::Done;
 use magpie_partitions::{DueTime, Partitions};
 use magpie_state::partition::{PartitionState, Scheduled};
-use magpie_state::{Condition, PartitionId, Position, Publish, Record, ScheduleRecord};
+use magpie_state::{
+    CertificateIds, Condition, PartitionId, Position, Publish, Record, ScheduleRecord,
+};
 use magpie_storage::{Log, Space};
 
 use crate::permission::{self, Permission};
@@ -34,6 +36,10 @@ const VISITS_MAX: Size<usize> = Size::new(8192, "sink page", 2);
 
 const GAUGES: [&str; 2] = ["magpie_delayed_messages", "magpie_delayed_bytes"];
 
+/// Says for each client whether one of its certificates is revoked, or `None` if it cannot yet.
+/// It may block.
+pub type CertificateCheck = Arc<dyn Fn(&[CertificateIds]) -> Option<Vec<bool>> + Send + Sync>;
+
 /// Lists, cancels and publishes scheduled messages. Cheap to clone.
 #[derive(Clone)]
 pub struct Scheduler {
@@ -43,6 +49,7 @@ pub struct Scheduler {
     memberships: Arc<TopicMemberships>,
     sessions: Sessions,
     log: Log,
+    certificate_check: Arc<OnceLock<CertificateCheck>>,
 }
 
 impl Scheduler {
@@ -62,7 +69,13 @@ impl Scheduler {
             memberships,
             sessions,
             log,
+            certificate_check: Arc::default(),
         }
+    }
+
+    /// Sets the check of revocation lists, once. Until then, a message with a certificate waits.
+    pub fn check_certificates_with(&self, check: CertificateCheck) {
+        self.certificate_check.get_or_init(|| check);
     }
 
     /// Starts to publish due messages, once the cluster has formed.
@@ -104,7 +117,8 @@ impl Scheduler {
         let publishes = Vec::from_iter(due.iter().map(|(_, it)| (it.permit, it.publish())));
         self.access.confirm_policy(Duration::ZERO).await;
         let checked = permission::check(&self.access, &self.memberships, &publishes).await?;
-        let allowed = checked.into_iter().map(|it| it == Permission::Granted);
+        let standings = checked.into_iter().zip(self.are_revoked(&due).await?);
+        let allowed = standings.map(|(it, is_revoked)| it == Permission::Granted && !is_revoked);
         let published_ms = self.partitions.clock.later_ms();
         let records =
             due.iter()
@@ -147,6 +161,17 @@ impl Scheduler {
             Some(())
         })
         .await
+    }
+
+    /// Says for each message whether a revocation list names a certificate of its client.
+    async fn are_revoked(&self, due: &[(Position, Scheduled)]) -> Option<Vec<bool>> {
+        if due.iter().all(|(_, it)| it.certificates.is_empty()) {
+            return Some(vec![false; due.len()]);
+        }
+        let check = Arc::clone(self.certificate_check.get()?);
+        let clients = Vec::from_iter(due.iter().map(|(_, it)| it.certificates.clone()));
+        let checking = magpie_task::spawn_blocking(move || check(&clients));
+        checking.await.ok()?
     }
 
     /// Records where a message has waited, so that both its ids can delete it, and a restore does not publish it again after that.

@@ -7,8 +7,9 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use magpie_access::{Change, Changed, Effect, Policy, Rule};
 use magpie_partitions::Error;
+use magpie_state::Version;
 use magpie_state::control::{ControlAnswer, ControlCommand};
-use magpie_task::OpaqueArc;
+use magpie_task::{Live, OpaqueArc};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -22,6 +23,8 @@ use crate::this_node::ThisNode;
 const COMMITS_PER_CONFIRMATION: u32 = 3;
 /// How often the leader looks for revocations that have ended, or that lie in the future.
 const TIDY_EVERY: Duration = Duration::from_secs(5);
+/// The pause between the changes that end many revocations.
+const TIDY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Users, ACL rules and bans. Cheap to clone.
 #[derive(Clone)]
@@ -33,6 +36,8 @@ pub struct Access {
     /// The policy compiled from the locally applied tables.
     pub(crate) policy: watch::Sender<Arc<Policy>>,
     pub(crate) currency: Currency,
+    /// See [`token_validity_s`](Self::token_validity_s).
+    pub(crate) token_validity: Arc<Live<Option<Duration>>>,
     /// Whether the locally applied state contains this node, so that the policy is no older than its join.
     pub(crate) is_policy_known: Arc<AtomicBool>,
     /// Whether the locally applied state contains this incarnation, so that the policy is no older than this start.
@@ -74,14 +79,28 @@ impl Access {
         self.node.config.lease()
     }
 
+    /// For how many seconds after its `iat` a token can be accepted. `None` if there is no limit,
+    /// and until this node has the cluster's settings.
+    pub fn token_validity_s(&self) -> Option<u64> {
+        let validity = *self.token_validity.get();
+        validity.map(|it| it.as_secs() + u64::from(it.subsec_nanos() > 0))
+    }
+
+    /// Sets the [validity](Self::token_validity_s), after which open-ended revocations end.
+    pub fn set_token_validity(&self, validity: Option<Duration>) {
+        self.token_validity.set(validity);
+    }
+
     /// Tidies the revocations of tokens whenever this node leads, until it stops.
     pub(crate) async fn keep_revocations_tidy(self) {
         let tidying = async {
             loop {
                 magpie_task::tick(TIDY_EVERY).await;
-                if let Some(change) = self.tidying() {
-                    // If it fails, the next round derives it again.
-                    let _ = self.control.propose(ControlCommand::Access(change)).await;
+                // If a change fails, the next round derives it again.
+                while let Some(change) = self.tidying()
+                    && self.change(change).await.is_ok()
+                {
+                    tokio::time::sleep(TIDY_PAUSE).await;
                 }
             }
         };
@@ -93,15 +112,16 @@ impl Access {
         if !self.node.groups.control()?.is_leader() || !clock.is_agreed() {
             return None;
         }
-        // This is read before the clock, so none of its revocations is newer than those readings.
-        let policy = Arc::clone(&self.policy.borrow());
-        let earlier_ms = clock.earlier().ms();
-        let later_ms = clock.later_ms();
-        let is_needed = policy.tables().has_untidy_revocations(earlier_ms, later_ms);
-        is_needed.then(|| Change::TidyRevocations {
-            revision: policy.revision(),
-            earlier_ms,
-            later_ms,
+        let validity_s = self.token_validity_s();
+        self.control.state(|state| {
+            // The clock is read last, so no revocation of this state is newer than the readings.
+            let earlier_ms = clock.earlier().ms();
+            let later_ms = clock.later_ms();
+            let tables = state.access();
+            if state.version() < Version::REVOCATION_ENDS {
+                return tables.revocation_tidying(earlier_ms, later_ms);
+            }
+            tables.revocation_upkeep(earlier_ms, later_ms, validity_s)
         })
     }
 
@@ -119,7 +139,11 @@ impl Access {
         Box::pin(async move {
             if self.budget.is_control_full() && self.adds_rows(&change) {
                 self.budget.note_refusal();
-                let why = "the nodes have no memory for further users or ACL rules: remove data, or raise memory_max";
+                let why = if matches!(change, Change::RevokeTokens { .. }) {
+                    "the nodes have no memory for further revocations: set or lower auth.jwt_lifetime_max, or raise memory_max"
+                } else {
+                    "the nodes have no memory for further users or ACL rules: remove data, or raise memory_max"
+                };
                 return Err(Error::Refused(why.to_owned()));
             }
             let (index, answer) = self.control.propose(ControlCommand::Access(change)).await?;
@@ -134,14 +158,17 @@ impl Access {
         })
     }
 
-    /// Whether the ceiling of memory applies to a change. Bans, revocations and rules that deny
-    /// must always work.
+    /// Whether the ceiling of memory applies to a change. Bans, rules that deny, and the
+    /// [first](magpie_access::REVOCATIONS_ASSURED) revocations must always work.
     fn adds_rows(&self, change: &Change) -> bool {
         let allows = |rule: &Rule| rule.effect == Effect::Allow;
         match change {
             Change::SetUser { name, .. } => self
                 .control
                 .state(|it| it.access().snapshot().user(name).is_none()),
+            Change::RevokeTokens { .. } => self
+                .control
+                .state(|it| it.access().snapshot().exceeds_assured_revocations(change)),
             Change::AddRule { rule } => allows(rule),
             Change::AddRules { rules } => rules.iter().any(allows),
             _ => false,

@@ -140,6 +140,7 @@ impl ControlPlane {
             members: members.clone(),
             policy: watch::Sender::default(),
             currency: Currency::default(),
+            token_validity: Arc::default(),
             is_policy_known: Arc::default(),
             is_policy_current: Arc::default(),
         };

@@ -531,6 +531,13 @@ impl ControlState {
     }
 
     fn change_access(&mut self, change: Change) -> ControlAnswer {
+        if self.version < Version::REVOCATION_ENDS
+            && self.access.snapshot().exceeds_assured_revocations(&change)
+        {
+            return refused(
+                "data format 8 allows no further users with revoked tokens: run `magpie ctl upgrade`, and set auth.jwt_lifetime_max",
+            );
+        }
         let mut touched = Vec::new();
         let changed = self.access.apply(change, &mut touched);
         self.changed.extend(touched.iter().map(rows::access_key));

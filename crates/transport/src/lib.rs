@@ -19,6 +19,7 @@ pub use endpoint::Endpoint;
 pub use https::Https;
 pub use listener_config::{ClientCertificate, ListenerConfig};
 pub use magpie_framing::upgrade::Refusal as UpgradeRefusal;
+pub use magpie_tls::CertificateId;
 pub use network::{TrustedNetwork, forwarded_client};
 pub use opening::{OpeningError, begun, open, proxy_header};
 pub use peer::{Peer, Transport};

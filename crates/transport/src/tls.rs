@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytesize::ByteSize;
 use magpie_config::Problem;
-use magpie_tls::{CertificateNames, Clock};
+use magpie_tls::{CertificateId, Clock};
 use parking_lot::RwLock;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::server::NoServerSessionStorage;
@@ -127,10 +127,10 @@ impl Tls {
 
     /// Whether the current lists revoke a certificate that a client has presented, possibly before they were loaded.
     #[must_use]
-    pub fn has_revoked(&self, presented: &CertificateNames) -> bool {
+    pub fn has_revoked(&self, presented: &[CertificateId]) -> bool {
         let loaded = self.loaded.read();
         loaded.verifier.as_ref().is_some_and(|verifier| {
-            let mut chain = presented.chain.iter();
+            let mut chain = presented.iter();
             chain.any(|id| verifier.cas().is_revoked(id))
         })
     }

@@ -17,6 +17,7 @@ API = os.environ.get("BROKER_API", "http://127.0.0.1:9883").split(",")
 API_KEY = Path(os.environ.get("API_KEY", "api.key"))
 KEY = Path(os.environ.get("TOKEN_KEY", "token.key")).read_text().strip()
 
+# At most `auth.jwt_lifetime_max`.
 TOKEN_S = 3600
 # Longer than a membership change waits for a failed node.
 RETRY_S = 30

@@ -27,8 +27,8 @@ log = logging.getLogger(__name__)
 
 
 def revoke_tokens(user: str) -> None:
-    """Disconnects the user's devices. The revocation outlasts their tokens, even if the clocks differ."""
-    broker.call("DELETE", f"/users/{user}/tokens?for_s={2 * broker.TOKEN_S}")
+    """Disconnects the user's devices. The broker keeps the revocation until their tokens have expired."""
+    broker.call("DELETE", f"/users/{user}/tokens")
 
 
 def log_out(db: Connection, user: str) -> None:

@@ -87,6 +87,14 @@ def test_neither_an_impossible_iat_nor_a_long_name_escapes_a_revocation(node: No
     assert node.log.read_text().count("ignoring the iat of a token") == 1
 
 
+def test_a_lifetime_limit_that_would_lock_out_clients_is_reported(node: Node) -> None:
+    now_s = int(time.time())
+    with connect(node, "tablet", {"sub": "cy", "iat": now_s, "exp": now_s + 7200}):
+        changed = node.ctl("settings", "set", "auth.jwt_lifetime_max", "1h")
+    assert "up to 7200 s" in changed.stdout + changed.stderr
+    node.ctl("settings", "unset", "auth.jwt_lifetime_max")
+
+
 def test_restrictions_apply_to_every_message_of_a_client_and_not_to_the_api(node: Node) -> None:
     done = node.ctl("history", "set", "strict", "--for", "1d", "--qos0", "--only-stored", "--expiry-intervals", "1h,1min")
     assert "qos0 keeps only those of the HTTP API" in done.stderr

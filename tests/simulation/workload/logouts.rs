@@ -28,6 +28,8 @@ const RECOVERS_WITHIN: Duration = Duration::from_secs(30);
 /// Longer than a query waits for a node, and shorter than the node's lease.
 const ABSENCE: Duration = Duration::from_millis(3500);
 const YEARS_MS: i64 = 3 * 365 * 86_400_000;
+const LIFETIME_MAX: &str = "auth.jwt_lifetime_max";
+const LIFETIME_S: u64 = 5;
 /// The connections that begin while a revocation is made, and the time between them.
 const RACERS: u32 = 24;
 const RACER_EVERY: Duration = Duration::from_millis(5);
@@ -46,6 +48,14 @@ pub(super) async fn observe(world: &World) -> Result<(), Violation> {
     Box::pin(close_connections(world)).await.map_err(&refused)?;
     Box::pin(race_connects(world)).await.map_err(&refused)?;
     Box::pin(outlast_erasure(world)).await.map_err(&refused)?;
+    Box::pin(cancel_scheduled(world)).await.map_err(violates(
+        "a revocation cancels scheduled messages on request",
+    ))?;
+    // The tokens of devices and sensors have no `iat`, so the limit would refuse them.
+    if world.plan.devices.is_empty() && !world.plan.has_sensors {
+        Box::pin(end_by_lifetime(world)).await.map_err(&refused)?;
+        count("logout: a revocation ends by the lifetime");
+    }
     Box::pin(survive_wrong_clocks(world))
         .await
         .map_err(violates("a wrong clock does not lock a user out"))?;
@@ -88,6 +98,8 @@ async fn close_connections(world: &World) -> anyhow::Result<()> {
     let old = issue("owner");
     let phones = world.nodes().map(|it| connect(it.index, "phone", &old));
     let phones = try_join_all(phones).await?;
+    let foreign = json!({"sub": "other", "aud": "shop"});
+    expect_refusal(world.any_node(), &foreign).await?;
     let mut other = connect(world.any_node(), "other", &issue("other")).await?;
     let answer = revoke("owner").ask(world.any_node()).await;
     let answer = answer.context("the revocation has failed")?;
@@ -127,7 +139,7 @@ async fn race_connects(world: &World) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An erased user stays out, until the revocation ends.
+/// An erased user stays out, until the revocation ends or is lifted.
 async fn outlast_erasure(world: &World) -> anyhow::Result<()> {
     let erased = issue("erased");
     let brief = issue("brief");
@@ -138,7 +150,91 @@ async fn outlast_erasure(world: &World) -> anyhow::Result<()> {
         .insist(world)
         .await;
     expect_refusal(world.any_node(), &erased).await?;
-    await_acceptance(world, world.any_node(), || brief.clone()).await
+    await_acceptance(world, world.any_node(), || brief.clone()).await?;
+    let lift = Request::new("DELETE", "users/erased/revocation");
+    lift.accepting(&[404]).insist(world).await;
+    await_acceptance(world, world.any_node(), || erased.clone()).await
+}
+
+/// A logout counts the user's scheduled messages, and keeps them. The response to a theft cancels
+/// them, including those that the thief is just sending.
+async fn cancel_scheduled(world: &World) -> anyhow::Result<()> {
+    if !world.plan.settings.contains_key("cluster.delayed") {
+        return Ok(());
+    }
+    let later = format!("$delayed/600/{}", topic("robbed"));
+    let mut owner = connect(world.any_node(), "robbed", &issue("robbed")).await?;
+    // Other steps may have filled the schedule, or switched it off.
+    owner.try_publish(&later, "reminder", |_| {}).await?;
+    let list = Request::new("GET", "delayed?sender=robbed");
+    let listed = async || {
+        list.insist(world).await["messages"]
+            .as_array()
+            .map(Vec::len)
+    };
+    let before = listed().await;
+    let answer = revoke("robbed").insist(world).await;
+    ensure!(
+        answer["scheduled"] == json!(before),
+        "the answer is {answer}"
+    );
+    ensure!(listed().await == before, "a logout has cancelled a message");
+
+    let mut thief = connect(world.any_node(), "thief", &issue("robbed")).await?;
+    let scheduling = async {
+        for _ in 0..RACERS {
+            // The connection is closed meanwhile.
+            let _ = thief.send_message(&later, "stolen", QoS::AtLeastOnce).await;
+            sleep(RACER_EVERY).await;
+        }
+    };
+    let cancel = Request::new("DELETE", "users/robbed/tokens?cancel_scheduled=true");
+    tokio::join!(scheduling, cancel.insist(world));
+    ensure!(listed().await == Some(0), "a scheduled message has stayed");
+    if before == Some(1) {
+        count("logout: scheduled messages are cancelled");
+    }
+    Ok(())
+}
+
+/// With a limit on the lifetime of tokens, a revocation ends. Removing the limit then revives no
+/// revoked token.
+async fn end_by_lifetime(world: &World) -> anyhow::Result<()> {
+    let lasting = issue("leaver");
+    let short = || json!({"sub": "leaver", "iat": now_s(), "exp": now_s() + LIFETIME_S});
+    revoke("leaver").insist(world).await;
+    let limit = json!({"set": {LIFETIME_MAX: format!("{LIFETIME_S}s")}});
+    Request::new("POST", "settings")
+        .with(limit)
+        .insist(world)
+        .await;
+    expect_refusal(world.any_node(), &issue("other")).await?;
+    let deadline = Instant::now() + RECOVERS_WITHIN;
+    let metrics = Request::new("GET", "/metrics");
+    while !metrics
+        .text(world.any_node())
+        .await
+        .contains("\nmagpie_token_revocations 0\n")
+    {
+        ensure!(Instant::now() < deadline, "the revocations do not end");
+        sleep(CLOSED_WITHIN).await;
+    }
+    await_acceptance(world, world.any_node(), short).await?;
+
+    let no_limit = json!({"unset": [LIFETIME_MAX]});
+    Request::new("POST", "settings")
+        .with(no_limit)
+        .insist(world)
+        .await;
+    for node in world.nodes() {
+        await_acceptance(world, node.index, || issue("leaver")).await?;
+        expect_refusal(node.index, &lasting).await?;
+    }
+    Request::new("DELETE", "lowest-iat").insist(world).await;
+    for node in world.nodes() {
+        await_acceptance(world, node.index, || json!({"sub": "other"})).await?;
+    }
+    Ok(())
 }
 
 /// The revocation is made while all clocks are years ahead.

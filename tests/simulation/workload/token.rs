@@ -40,7 +40,9 @@ pub(super) fn of_user(user: usize) -> String {
 pub(super) fn sign_claims(mut claims: Value) -> String {
     // It is valid for the whole run, but not by a wrong clock.
     claims["nbf"] = (EPOCH_MS / 1000 - 60).into();
-    claims["exp"] = (EPOCH_MS / 1000 + 7200).into();
+    if claims["exp"].is_null() {
+        claims["exp"] = (EPOCH_MS / 1000 + 7200).into();
+    }
     let parts = [json!({"alg": "HS256"}), claims].map(|it| BASE64.encode(it.to_string()));
     let (text, key) = (
         parts.join("."),

@@ -46,7 +46,7 @@ pub(crate) fn of_access_limits(tables: &Snapshot) -> impl Iterator<Item = Alarm>
             "revocations of tokens",
             tables.revocation_count(),
             REVOCATIONS_MAX,
-            "revoke tokens only for their lifetime, with for_s",
+            "set or lower auth.jwt_lifetime_max, so that they end",
         ),
         (
             "API keys",

@@ -196,6 +196,7 @@ async fn erase_all(state: SharedState, user: String, params: Params) -> Result<E
     if let Ok(user) = Text::try_from(user.as_str()) {
         cluster.scheduler.cancel_all_of(&user).await?;
     }
+    super::tokens::erase_name(&state, &user).await?;
     if params.messages {
         let sender = Text::try_from(user.as_str());
         let sender = sender.map_err(|_| ApiError::bad_request(&"not a user name").field("name"))?;

@@ -271,10 +271,56 @@ async fn a_token_with_an_unencoded_payload_is_refused() {
 }
 
 #[tokio::test]
-async fn an_issuer_or_audience_that_is_not_configured_may_have_any_type() {
+async fn without_settings_any_issuer_is_accepted_and_no_audience() {
     let dir = tempfile::tempdir().unwrap();
-    let claims = json!({"sub": "ann", "exp": now() + 60, "iss": 7, "aud": 7});
-    identity(&jwt(&with_secret(&dir)), &hs256(&claims)).await;
+    let jwt = jwt(&with_secret(&dir));
+    for (mut claims, is_expected) in [
+        (json!({"iss": 7}), false),
+        (json!({"aud": null, "client_id": "app"}), false),
+        (json!({"aud": "shop"}), true),
+        (json!({"aud": ["shop"]}), true),
+        (json!({"aud": []}), true),
+        (json!({"aud": 7}), true),
+        (json!({"token_use": "access", "client_id": "shop"}), true),
+    ] {
+        claims["sub"] = "ann".into();
+        claims["exp"] = (now() + 60).into();
+        assert_eq!(
+            is_refused(&jwt, &hs256(&claims)).await,
+            is_expected,
+            "{claims}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_limit_on_the_lifetime_counts_from_iat_to_exp() {
+    let dir = tempfile::tempdir().unwrap();
+    let unlimited = AuthConfig {
+        jwt_require_expiry: false,
+        ..with_secret(&dir)
+    };
+    let limited = AuthConfig {
+        jwt_lifetime_max: Duration::from_secs(3600),
+        ..unlimited.clone()
+    };
+    let jwt = jwt(&limited);
+    let now = now();
+    for (mut claims, is_expected) in [
+        (json!({"iat": now, "exp": now + 3600}), false),
+        (json!({"iat": now, "exp": now + 3601}), true),
+        (json!({"iat": now - 7200, "exp": now + 600}), true),
+        (json!({"iat": now + 7200, "exp": now + 7260}), true),
+        (json!({"exp": now + 600}), true),
+        (json!({"iat": now}), true),
+    ] {
+        claims["sub"] = "ann".into();
+        let token = hs256(&claims);
+        assert_eq!(is_refused(&jwt, &token).await, is_expected, "{claims}");
+        jwt.reconfigure(&unlimited);
+        identity(&jwt, &token).await;
+        jwt.reconfigure(&limited);
+    }
 }
 
 /// A user in 200 groups, with rules for each.

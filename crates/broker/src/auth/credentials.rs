@@ -7,7 +7,7 @@ use magpie_auth::{Refusal, Request};
 use magpie_cluster::Cluster;
 use magpie_codec::{ProtocolVersion, ReasonCode};
 use magpie_session::Credentials;
-use magpie_state::Version;
+use magpie_state::{CertificateIds, Version};
 use magpie_transport::Peer;
 
 use crate::auth::access::Access;
@@ -47,6 +47,13 @@ pub(crate) fn client_key(peer: &Peer) -> Option<KeyHash> {
 /// The [key](client_key) for a will or a scheduled message, if the data format can store it.
 pub(crate) fn stored_key(peer: &Peer, cluster: &Cluster) -> Option<KeyHash> {
     client_key(peer).filter(|_| cluster.allows(Version::KEY_BANS))
+}
+
+/// The client's certificates for a scheduled message, if the data format can store them.
+pub(crate) fn stored_certificates(peer: &Peer, cluster: &Cluster) -> CertificateIds {
+    let presented = peer.certificate.iter();
+    let storable = presented.filter(|_| cluster.allows(Version::SCHEDULED_CERTIFICATES));
+    storable.flat_map(|it| &it.chain).map(|it| it.0).collect()
 }
 
 /// Like [`reason`], but says why a certificate has not authenticated a client that needed one.

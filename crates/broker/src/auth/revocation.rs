@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use magpie_access::Policy;
 use magpie_audit::What;
@@ -22,6 +23,7 @@ use crate::registry::Registry;
 
 /// The number of revocations whose closed connections a node remembers.
 const REMEMBERED_MAX: usize = 1024;
+const LEFT_LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// Counts the connections that recent revocations of tokens have closed. Following the policy, a
 /// node may close them before the request for their number arrives.
@@ -45,14 +47,18 @@ pub(crate) async fn run(
         access.note_rules(revision);
         let tables = policy.tables();
         let older = previous.replace(Arc::clone(&policy));
+        let mut has_nameless = false;
         for user in older
             .iter()
             .flat_map(|it| tables.revoked_since(it.tables()))
         {
             match user {
                 Some(user) => close_revoked(&access, &registry, user),
-                None => close_revoked_of_long_names(&access, &registry),
+                None => has_nameless = true,
             }
+        }
+        if has_nameless {
+            close_all_revoked(&access, &registry);
         }
         // Users cause revocations, so these must not cost a pass over all connections.
         if !older
@@ -96,12 +102,30 @@ pub(crate) fn count_revoked(access: &Access, registry: &Registry, user: &str) ->
     closed
 }
 
-/// The policy has only the digests of long names, so this takes a pass over all connections.
-fn close_revoked_of_long_names(access: &Access, registry: &Registry) {
+/// Resolves when the user's evicted connections have left the registry, after their last appends.
+pub(crate) async fn await_evicted(registry: &Registry, user: &str) {
+    let Ok(user) = Text::try_from(user) else {
+        return;
+    };
+    while registry
+        .of_user(&user)
+        .iter()
+        .any(|it| it.mailbox.is_evicted())
+    {
+        tokio::time::sleep(LEFT_LOOK_EVERY).await;
+    }
+}
+
+/// The policy has only the digests of some names, so this takes a pass over all connections.
+fn close_all_revoked(access: &Access, registry: &Registry) {
+    let policy = access.policy();
+    let now_ms = access.ban_time_ms();
     let mut users = Vec::new();
     registry.visit(|handle, _| {
-        let user = handle.identity().and_then(|it| it.subject.username.clone());
-        users.extend(user.filter(|it| it.len() > magpie_access::NAME_BYTES_MAX));
+        let revoked = handle
+            .identity()
+            .filter(|it| it.is_revoked(&policy, now_ms));
+        users.extend(revoked.and_then(|it| it.subject.username.clone()));
     });
     for user in users {
         close_revoked(access, registry, &user);

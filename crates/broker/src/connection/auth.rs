@@ -234,7 +234,12 @@ impl Driver {
         {
             Some(Eviction::Banned) => return Err((ReasonCode::Banned, "banned")),
             Some(why @ Eviction::TokenRevoked) => {
-                return Err((ReasonCode::BadUserNameOrPassword, audit_reason(why)));
+                let why = if policy.tables().is_below_lowest_iat(identity.issued_s) {
+                    "the token has no iat, or is older than a revocation that has ended"
+                } else {
+                    audit_reason(why)
+                };
+                return Err((ReasonCode::BadUserNameOrPassword, why));
             }
             Some(why) => return Err((ReasonCode::NotAuthorized, audit_reason(why))),
             None => {}

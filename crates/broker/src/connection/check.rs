@@ -12,7 +12,7 @@ use magpie_session::{Answer, Eviction};
 
 use super::Driver;
 use super::publishing::Publishing;
-use crate::auth::credentials::stored_key;
+use crate::auth::credentials::{stored_certificates, stored_key};
 use crate::chats::publish::Claim;
 use crate::publish::check::{Check, Checked, replaced};
 use crate::publish::refusal::{Cause, HELD_BACK, Refusal};
@@ -46,8 +46,10 @@ impl Publishing<'_> {
         let permit = self
             .permissions
             .permit(topic, outgoing.qos, outgoing.retain);
-        let key = stored_key(&self.handle.peer, &self.node.cluster);
-        outgoing.purpose = Purpose::scheduled(&self.node.cluster, seconds, permit, key);
+        let cluster = &self.node.cluster;
+        let key = stored_key(&self.handle.peer, cluster);
+        let certificates = stored_certificates(&self.handle.peer, cluster);
+        outgoing.purpose = Purpose::scheduled(cluster, seconds, permit, key, certificates);
         Ok(())
     }
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use magpie_audit::What;
 use magpie_config::Problem;
 use magpie_session::Eviction;
-use magpie_transport::{CertificateFiles, ClientCaFiles, Tls};
+use magpie_state::CertificateIds;
+use magpie_transport::{CertificateFiles, CertificateId, ClientCaFiles, Tls};
 use metrics::gauge;
 use parking_lot::Mutex;
 use tracing::{error, info, warn};
@@ -77,6 +78,17 @@ impl TlsFiles {
             self.close_revoked();
         }
         Ok(warnings)
+    }
+
+    /// Says for each client whether the lists of any listener revoke one of its certificates. It
+    /// may block, because a node can lead a partition before it listens and has read the lists.
+    pub(super) fn are_revoked(&self, clients: &[CertificateIds]) -> Result<Vec<bool>, Problem> {
+        self.load_missing()?;
+        let is_revoked = |ids: &CertificateIds| {
+            let ids = Vec::from_iter(ids.iter().copied().map(CertificateId));
+            self.with_tls().any(|(_, tls)| tls.has_revoked(&ids))
+        };
+        Ok(clients.iter().map(is_revoked).collect())
     }
 
     fn load(&self, files: &ListenerFiles) -> Result<Vec<Problem>, Vec<Problem>> {

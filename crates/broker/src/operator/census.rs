@@ -3,8 +3,9 @@
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::time::{Duration, UNIX_EPOCH};
 
-use magpie_auth::By;
+use magpie_auth::{By, Identity};
 use magpie_codec::Text;
 use serde::{Deserialize, Serialize};
 
@@ -28,11 +29,14 @@ pub struct Census {
     /// The number of clients whose client id `auth.certificate_client_id` would refuse.
     #[serde(default)]
     pub misnamed: usize,
+    /// The longest lifetime of a token; `u64::MAX` if one lacks `iat` or `exp`.
+    #[serde(default)]
+    pub token_lifetime_s: u64,
     /// The users with the most clients, and the number of their clients. Users with a session limit of their own are left out.
     pub users: Vec<(String, usize)>,
 }
 
-pub(crate) fn take(registry: &Registry) -> Census {
+pub(crate) fn take(registry: &Registry, jwt_leeway: Duration) -> Census {
     let mut census = Census::default();
     let mut users = HashMap::<Text, usize>::new();
     for handle in registry.shards().flatten() {
@@ -46,6 +50,10 @@ pub(crate) fn take(registry: &Registry) -> Census {
         if identity.by == By::Certificate {
             census.unbound_certified += usize::from(!is_bound);
             census.misnamed += usize::from(!identity.has_name_as_id());
+        }
+        if identity.by == By::Jwt {
+            let lifetime_s = lifetime_s(&identity, jwt_leeway).unwrap_or(u64::MAX);
+            census.token_lifetime_s = census.token_lifetime_s.max(lifetime_s);
         }
         if let Some(name) = &identity.subject.username
             && identity.extras.limits.user_sessions_max.is_none()
@@ -62,4 +70,12 @@ pub(crate) fn take(registry: &Registry) -> Census {
     let heaviest = users.into_iter().take(USERS_MAX);
     census.users = Vec::from_iter(heaviest.map(|(count, name)| (name.to_string(), count.0)));
     census
+}
+
+/// The time from the `iat` of a client's token to its `exp`.
+fn lifetime_s(identity: &Identity, leeway: Duration) -> Option<u64> {
+    let ends = identity.expires_at?.duration_since(UNIX_EPOCH).ok()?;
+    ends.saturating_sub(leeway)
+        .as_secs()
+        .checked_sub(identity.issued_s?)
 }

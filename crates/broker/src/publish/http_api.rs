@@ -225,7 +225,7 @@ async fn prepare(
         check: None,
         original: None,
         purpose: delay.map_or(Purpose::Plain, |seconds| {
-            Purpose::scheduled(cluster, seconds, Permit::Unrestricted, None)
+            Purpose::scheduled(cluster, seconds, Permit::Unrestricted, None, Box::default())
         }),
     };
     if outgoing.key.is_some() && (new.qos == QoS::AtMostOnce || outgoing.is_direct(cluster)) {

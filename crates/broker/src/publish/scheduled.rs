@@ -3,7 +3,9 @@
 use magpie_access::KeyHash;
 use magpie_cluster::Cluster;
 use magpie_codec::TopicName;
-use magpie_state::{Permit, ScheduleLimits, Version};
+use magpie_state::{
+    CertificateIds, Condition, Permit, Publish, ScheduleLimits, ScheduleRecord, Version,
+};
 
 use super::Purpose;
 use super::refusal::{Cause, Refusal};
@@ -11,12 +13,42 @@ use super::refusal::{Cause, Refusal};
 const PREFIX: &str = "$delayed/";
 
 /// When a message is to be published, and how its permission is checked then.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) struct Delay {
     pub(crate) seconds: u32,
-    pub(crate) permit: Permit,
-    pub(crate) client_key: Option<KeyHash>,
-    pub(crate) limits: ScheduleLimits,
+    permit: Permit,
+    client_key: Option<KeyHash>,
+    certificates: CertificateIds,
+    limits: ScheduleLimits,
+}
+
+impl Delay {
+    /// The record that schedules a message for `due_ms`.
+    pub(super) fn record(&self, due_ms: u64, mut publish: Publish) -> ScheduleRecord {
+        let Self {
+            permit,
+            limits,
+            client_key,
+            ..
+        } = *self;
+        publish.condition = client_key.map(|key| Condition::Permitted(permit, Some(key)));
+        if self.certificates.is_empty() {
+            return ScheduleRecord::Add {
+                due_ms,
+                permit,
+                limits,
+                publish,
+            };
+        }
+        let certificates = self.certificates.clone();
+        ScheduleRecord::AddCertified {
+            due_ms,
+            permit,
+            limits,
+            publish,
+            certificates,
+        }
+    }
 }
 
 impl Purpose {
@@ -25,11 +57,13 @@ impl Purpose {
         seconds: u32,
         permit: Permit,
         client_key: Option<KeyHash>,
+        certificates: CertificateIds,
     ) -> Self {
         Self::Scheduled(Box::new(Delay {
             seconds,
             permit,
             client_key,
+            certificates,
             limits: cluster.scheduler.limits(),
         }))
     }

@@ -132,6 +132,10 @@ enum Command {
     ///
     /// Tokens that are issued later are accepted, if they have the claim `iat`.
     RevokeTokens(tokens::RevokeArgs),
+    /// Lift the revocation of a user's tokens
+    ///
+    /// The revoked tokens are valid again, unless they have expired.
+    LiftRevocation(tokens::LiftArgs),
     /// Erase a user's memberships, sessions, queued messages, connections and retained messages
     ///
     /// A user who can still authenticate can reconnect with a new session: first revoke the user's
@@ -187,6 +191,7 @@ impl UserArgs {
             }
             Command::Import(args) => args.run(node, json),
             Command::RevokeTokens(args) => args.run(node, json),
+            Command::LiftRevocation(args) => args.run(node, json),
             Command::Passwd {
                 name,
                 scram,

@@ -58,20 +58,9 @@ pub(crate) async fn read(
                 position: after.0.saturating_sub((partition > of).into()),
             }),
             limit: query.limit as u32,
+            only_counts: false,
         };
-        let leader = || {
-            context
-                .asking
-                .leader(partition, request.clone(), context.deadline)
-        };
-        let reply = here_or_leader(
-            context,
-            async || None,
-            leader,
-            Error::NotProposed("a partition has no leader; repeat the request"),
-        )
-        .await?;
-        Ok::<_, Error>((partition, reply))
+        Ok::<_, Error>((partition, ask(context, partition, request).await?))
     };
     let (mut messages, mut ends) = (Vec::new(), Vec::new());
     for (partition, mut reply) in
@@ -98,6 +87,42 @@ pub(crate) async fn read(
     Ok(ScheduledPage { messages, next })
 }
 
+/// Counts the messages of a user at the partitions' leaders, linearizably.
+pub(crate) async fn count(
+    context: ReadContext<'_>,
+    partitions: Vec<PartitionId>,
+    user: &str,
+) -> Result<u64, Error> {
+    let count = |partition: PartitionId| {
+        let request = proto::ScheduledRequest {
+            partition: partition.0.into(),
+            sender: Some(user.to_owned()),
+            limit: u32::MAX,
+            only_counts: true,
+            ..Default::default()
+        };
+        ask(context, partition, request)
+    };
+    let replies = try_join_all(Vec::from_iter(partitions.into_iter().map(count))).await?;
+    // A leader of release 0.7.0 lists the messages instead.
+    let counts = replies.iter().map(|it| it.count + it.places.len() as u64);
+    Ok(counts.sum())
+}
+
+async fn ask(
+    context: ReadContext<'_>,
+    partition: PartitionId,
+    request: proto::ScheduledRequest,
+) -> Result<proto::ScheduledReply, Error> {
+    let leader = || {
+        context
+            .asking
+            .leader(partition, request.clone(), context.deadline)
+    };
+    let unanswered = Error::NotProposed("a partition has no leader; repeat the request");
+    here_or_leader(context, async || None, leader, unanswered).await
+}
+
 magpie_partitions::query!(ScheduledRequest -> ScheduledReply: scheduled, serve);
 
 /// The caller bounds the wait.
@@ -107,6 +132,12 @@ async fn serve(
 ) -> Result<proto::ScheduledReply, Status> {
     let group = replica(groups, partition_id(request.partition)?)?;
     group.catch_up().await.map_err(unavailable)?;
+    if request.only_counts {
+        return Ok(proto::ScheduledReply {
+            count: group.with_state(|state| state.schedule().count_of(request.sender())),
+            ..Default::default()
+        });
+    }
     let (mut places, mut records, mut last) = (
         Vec::new(),
         BytesMut::new(),
@@ -145,5 +176,6 @@ async fn serve(
         places,
         records: records.freeze(),
         next,
+        count: 0,
     })
 }

@@ -54,6 +54,15 @@ impl Scheduler {
         Box::pin(list::read(self.partitions.reading(), partitions, query))
     }
 
+    /// Counts the scheduled messages of a user.
+    ///
+    /// # Errors
+    /// As [`list`](Self::list).
+    pub fn count_of<'a>(&'a self, user: &'a str) -> BoxFuture<'a, Result<u64, Error>> {
+        let partitions = self.scheduling_partitions();
+        Box::pin(list::count(self.partitions.reading(), partitions, user))
+    }
+
     /// Cancels a scheduled message. Returns false if it is not waiting.
     ///
     /// # Errors

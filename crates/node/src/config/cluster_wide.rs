@@ -118,6 +118,7 @@ pub(crate) fn apply(
     *cluster = settings.of_cluster();
     broker.auth.bind_client_ids = settings.auth.bind_client_ids;
     broker.auth.certificate_client_id = settings.auth.certificate_client_id;
+    broker.auth.jwt_lifetime_max = settings.auth.jwt_lifetime_max;
     broker.session.session_expiry_max = settings.session.session_expiry_max;
     broker.publish_check.filters = settings.publish_check.filters;
     broker.publish_check.on_failure = settings.publish_check.on_failure;

@@ -16,7 +16,10 @@ use super::{NodeConfig, Problem, cluster_wide};
 /// By section, the settings that must be equal on all nodes. Whichever node leads a partition applies its value to all clients, or a client
 /// could escape it by choosing another node.
 const EQUAL: &[(&str, &str)] = &[
-    ("auth", "bind_client_ids certificate_client_id"),
+    (
+        "auth",
+        "bind_client_ids certificate_client_id jwt_lifetime_max",
+    ),
     ("session", "session_expiry_max"),
     ("publish_check", "url filters on_failure"),
     ("history", "expire_within erase_old_within"),

@@ -158,7 +158,10 @@ impl PartitionState {
                 publish.user().map(|it| it.as_str())
             }
             Record::Schedule(record) => match &**record {
-                ScheduleRecord::Add { publish, .. } => publish.user().map(|it| it.as_str()),
+                ScheduleRecord::Add { publish, .. }
+                | ScheduleRecord::AddCertified { publish, .. } => {
+                    publish.user().map(|it| it.as_str())
+                }
                 _ => return None,
             },
             Record::Attach { owner, .. } => owner.as_deref(),

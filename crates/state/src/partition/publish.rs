@@ -107,22 +107,33 @@ impl MessageHandler<'_> {
     pub(super) fn apply_schedule(
         &mut self,
         at: Position,
-        record: ScheduleRecord,
+        mut record: ScheduleRecord,
         record_bytes: usize,
         outcome: &mut Outcome,
     ) {
+        let certificates = match &mut record {
+            ScheduleRecord::AddCertified { certificates, .. } => std::mem::take(certificates),
+            _ => Box::default(),
+        };
         match record {
             ScheduleRecord::Add {
                 due_ms,
                 permit,
                 limits,
                 publish,
+            }
+            | ScheduleRecord::AddCertified {
+                due_ms,
+                permit,
+                limits,
+                publish,
+                ..
             } => self.once(at, true, &publish, outcome, |this| {
                 this.within_quota(Charge::of(&publish, record_bytes, false), |this| {
                     this.scheduled
                         .add(
                             at,
-                            (due_ms, permit, limits),
+                            (due_ms, permit, limits, certificates),
                             &publish,
                             this.headroom,
                             this.version,

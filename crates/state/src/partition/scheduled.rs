@@ -9,14 +9,16 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::holdings::Holdings;
 use super::memory::{Headroom, MessageCost, Weight};
 use super::{Changed, Rejection, table};
-use crate::wire::{read, read_position, read_u64};
+use crate::wire::{put_some, read, read_if, read_position, read_u64};
 use crate::{
-    Archived, DecodeError, Erasure, Permit, Position, Publish, PublishHead, ScheduleLimits,
-    ScheduleSize, Version, encode_publish,
+    Archived, CertificateIds, DecodeError, Erasure, Permit, Position, Publish, PublishHead,
+    ScheduleLimits, ScheduleSize, Version, encode_publish,
 };
 
 /// All replicas must use the same value.
 const COST: MessageCost = MessageCost { overhead: 176 };
+/// No [`Permit`] has this value. In a row, it and the certificates may precede the permit.
+const WITH_CERTIFICATES: u8 = 0x80;
 
 /// A message that waits for its time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +29,8 @@ pub struct Scheduled {
     pub permit: Permit,
     /// Its publish record, in an allocation of its own.
     pub record: Bytes,
+    /// Empty unless its client had a certificate. Since data format 9.
+    pub certificates: CertificateIds,
 }
 
 /// The scheduled messages of one partition, by position and by due time.
@@ -49,6 +53,11 @@ impl Scheduled {
     #[must_use]
     pub fn publish(&self) -> Publish {
         Publish::decode(&mut self.record.clone()).expect("only publish records are stored")
+    }
+
+    /// The size that counts towards the limits.
+    fn bytes(&self) -> usize {
+        self.record.len() + size_of_val(&*self.certificates)
     }
 }
 
@@ -75,6 +84,12 @@ impl Schedule {
         }
     }
 
+    /// The number of a user's scheduled messages.
+    #[must_use]
+    pub fn count_of(&self, user: &str) -> u64 {
+        self.holdings.count(user.as_bytes()).own
+    }
+
     pub(super) fn memory(&self) -> u64 {
         let size = self.size();
         COST.of(size.messages, size.bytes)
@@ -91,7 +106,7 @@ impl Schedule {
     pub(super) fn add(
         &mut self,
         at: Position,
-        (due_ms, permit, limits): (u64, Permit, ScheduleLimits),
+        (due_ms, permit, limits, certificates): (u64, Permit, ScheduleLimits, CertificateIds),
         publish: &Publish,
         headroom: Headroom,
         version: Version,
@@ -112,11 +127,12 @@ impl Schedule {
             due_ms,
             permit,
             record: Bytes::copy_from_slice(&record),
+            certificates,
         };
         let sender = new.parts().sender;
         let count = self.holdings.count(sender);
         let bytes = self.holdings.bytes(sender);
-        let more = new.record.len() as u64;
+        let more = new.bytes() as u64;
         if !sender.is_empty()
             && (count.own >= limits.user.messages || bytes.own + more > limits.user.bytes)
         {
@@ -136,7 +152,7 @@ impl Schedule {
     }
 
     fn insert(&mut self, at: Position, new: Scheduled) {
-        self.holdings.add(new.parts().sender, new.record.len());
+        self.holdings.add(new.parts().sender, new.bytes());
         self.by_time.insert((new.due_ms, at));
         self.by_position.insert(at, new);
     }
@@ -146,7 +162,7 @@ impl Schedule {
         let Some(gone) = self.by_position.remove(&at) else {
             return false;
         };
-        self.holdings.remove(gone.parts().sender, gone.record.len());
+        self.holdings.remove(gone.parts().sender, gone.bytes());
         self.by_time.remove(&(gone.due_ms, at));
         changed.insert(key(at));
         true
@@ -214,14 +230,20 @@ impl Schedule {
         let it = self
             .by_position
             .get(&Position(u64::from_le_bytes(key.try_into().ok()?)))?;
-        Some([&it.due_ms.to_le_bytes()[..], &[it.permit as u8], &it.record].concat())
+        let mut value = it.due_ms.to_le_bytes().to_vec();
+        let marked =
+            (!it.certificates.is_empty()).then(|| (WITH_CERTIFICATES, it.certificates.clone()));
+        put_some(&mut value, marked.as_ref());
+        value.put_u8(it.permit as u8);
+        value.put_slice(&it.record);
+        Some(value)
     }
 
     pub(super) fn load(&mut self, mut key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
-        let (due_ms, permit) = (
-            read_u64(&mut value, "due time")?,
-            read(&mut value, "permit")?,
-        );
+        let due_ms = read_u64(&mut value, "due time")?;
+        let is_marked = value.first() == Some(&WITH_CERTIFICATES);
+        let marked: Option<(u8, CertificateIds)> = read_if(is_marked, &mut value, "certificates")?;
+        let permit = read(&mut value, "permit")?;
         Publish::decode(&mut value.clone())?;
         self.insert(
             read_position(&mut key)?,
@@ -229,6 +251,7 @@ impl Schedule {
                 due_ms,
                 permit,
                 record: value,
+                certificates: marked.map(|(_, ids)| ids).unwrap_or_default(),
             },
         );
         Ok(())

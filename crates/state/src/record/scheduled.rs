@@ -20,6 +20,19 @@ pub enum ScheduleRecord {
         /// The message, with its real topic.
         publish: Publish,
     },
+    /// Like [`Add`](Self::Add), from a client with a certificate. Since data format 9.
+    AddCertified {
+        /// In Unix milliseconds.
+        due_ms: u64,
+        /// Decides how the permission is checked again when the message is due.
+        permit: Permit,
+        /// Those of the sending node's configuration.
+        limits: ScheduleLimits,
+        /// The message, with its real topic.
+        publish: Publish,
+        /// A revocation list that names one of these drops the message.
+        certificates: CertificateIds,
+    },
     /// Removes the message that was added at a position. It is [refused](crate::partition::Outcome::refused) if there is none.
     Cancel(Position),
     /// Removes all messages of a user.
@@ -37,6 +50,9 @@ pub enum ScheduleRecord {
         at_ms: u64,
     },
 }
+
+/// The ids by which a revocation list can name the certificates that a client has presented.
+pub type CertificateIds = Box<[[u8; 32]]>;
 
 /// The source of a publisher's permission, as far as it can be checked without the publisher's credentials.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,6 +96,7 @@ layout! {
         2 => Cancel(position),
         3 => CancelUser(user),
         4 => Erase { topic, position, user, at_ms },
+        5 => AddCertified { permit, due_ms, limits, certificates, publish },
     }
 }
 layout! { enum Permit as u8 { Unrestricted, User, Client, RestrictedClient, OwnRules, Member } }

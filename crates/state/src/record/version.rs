@@ -58,6 +58,7 @@ impl Record {
             Self::Erase { erasure: Erasure::Expired { until_ms: _ }, at_ms: _ } => Version::EXPIRY_ERASURE,
             Self::Schedule(record) => match &**record {
                 ScheduleRecord::Add { due_ms: _, permit: _, limits: _, publish } => publish.head().version(&publish.message).max(Version::SCHEDULED_MESSAGES),
+                ScheduleRecord::AddCertified { due_ms: _, permit: _, limits: _, publish, certificates: _ } => publish.head().version(&publish.message).max(Version::SCHEDULED_CERTIFICATES),
                 ScheduleRecord::Cancel(_) | ScheduleRecord::CancelUser(_) => Version::SCHEDULED_MESSAGES,
                 ScheduleRecord::Erase { topic: _, position: _, user: _, at_ms: _ } => Version::SCHEDULED_DELETES,
             },

@@ -260,6 +260,10 @@ impl Version {
     pub const NEWEST: Self = Self(9);
     /// The removal of an ACL rule can be refused if it is the last one.
     pub const LAST_RULE_GUARD: Self = Self(9);
+    /// Revocations of tokens end with `auth.jwt_lifetime_max`, can be lifted, and number a million.
+    pub const REVOCATION_ENDS: Self = Self(9);
+    /// A scheduled message records the ids of its client's certificates.
+    pub const SCHEDULED_CERTIFICATES: Self = Self(9);
     /// A write of a retained message has a stamp, which orders it among those of its topic.
     pub const RETAINED_STAMPS: Self = Self(9);
 }

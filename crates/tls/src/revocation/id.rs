@@ -4,8 +4,9 @@ use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{FromDer as _, ParsedExtension, X509Certificate, X509Name};
 
 /// Identifies one certificate by its issuer and serial number, or all certificates of one CA.
+/// Scheduled messages store these ids, so their computation must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct CertificateId([u8; 32]);
+pub struct CertificateId(pub [u8; 32]);
 
 impl CertificateId {
     /// The own id of a certificate in DER, and the one that it shares with all of its CA. `None` if it cannot be parsed.

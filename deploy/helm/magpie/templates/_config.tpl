@@ -98,7 +98,7 @@ In all other settings, a quoted number or boolean loses its quotes.
 {{- $key := first . }}
 {{- $value := last . }}
 {{- $text := "issuer|audience|claim|filters?|origins|alpn|reference|information|file|jwks|audit_log" }}
-{{- $duration := "timeout|deadline|keepalive|(alive|expiry|pause|delay)_max|age|after|within|every|interval|delay|wait|linger|leeway|cache|memory|heartbeat|retain|hold" }}
+{{- $duration := "timeout|deadline|keepalive|(alive|expiry|lifetime|pause|delay)_max|age|after|within|every|interval|delay|wait|linger|leeway|cache|memory|heartbeat|retain|hold" }}
 {{- $parts := list }}
 {{- if kindIs "map" $value }}
   {{- range $key, $value := $value }}

@@ -40,6 +40,8 @@ def test_all_nodes_agree_on_access(rig: Rig) -> None:
     rig.always("ban list", column("bans", "target"), ["user:eve"])
     rig.ctl("ban remove user:eve")
     assert rig.ctl("user revoke-tokens eve --for 1h")["user"] == "eve"
+    rig.ctl("user lift-revocation eve")
+    rig.ctl("user lift-revocation --ended")
     (rig.home / "password").write_text("correct horse")
     rig.ctl("user add ann --password-file password")
     rig.ctl("user passwd ann --password-file password")

@@ -91,7 +91,8 @@ class Service:
 
     def token(self, user, client, **claims):
         """Returns a token like the service's, with further claims."""
-        claims |= {"sub": user, "client": client, "aud": "messenger", "iat": int(time.time()), "exp": int(time.time()) + 3600}
+        now_s = int(time.time())
+        claims |= {"sub": user, "client": client, "aud": "messenger", "iat": now_s, "exp": now_s + 3600}
         return jwt.encode(claims, (self.home / "token.key").read_text(), "HS256")
 
     def token_for(self, name, *topics, actions=("subscribe",)):

@@ -13,6 +13,7 @@ use crate::state::State;
 
 const BIND: &str = "auth.bind_client_ids";
 const CERTIFICATE_ID: &str = "auth.certificate_client_id";
+const LIFETIME: &str = "auth.jwt_lifetime_max";
 
 /// Counts the clients of one node.
 #[derive(Serialize, Deserialize)]
@@ -49,7 +50,8 @@ pub(super) async fn of(
     after: &SettingValues,
 ) -> Option<String> {
     let Changed { name, from, to, .. } = change;
-    let limit = to.as_u64().map_or(0, |it| it as usize);
+    let seconds = || Some(humantime::parse_duration(to.as_str()?).ok()?.as_secs());
+    let limit = to.as_u64().or_else(seconds).map_or(0, |it| it as usize);
     let is_lowered = to.as_u64() < from.as_u64();
     let is_on = |setting: &str| after.get(setting).is_some_and(|it| *it == true);
     let describe: fn(&[Counts], usize) -> Option<String> = match name.as_str() {
@@ -68,6 +70,7 @@ pub(super) async fn of(
         CERTIFICATE_ID if is_on(BIND) => {
             |nodes, _| refused(nodes, |it| it.unbound_certified, "USER-DEVICE")
         }
+        LIFETIME if limit > 0 => beyond_lifetime,
         "cluster.sessions_max" if is_lowered => beyond_sessions_max,
         // Here, 0 means no limit.
         "cluster.user_sessions_max" if limit > 0 && (is_lowered || *from == 0) => beyond_user_max,
@@ -94,6 +97,17 @@ fn refused(nodes: &[Counts], count: fn(&Census) -> usize, required: &str) -> Opt
         format!(
             "locks out {refused} of {connected} connected clients when they reconnect, because their client ids are not {required}"
         )
+    })
+}
+
+fn beyond_lifetime(nodes: &[Counts], limit_s: usize) -> Option<String> {
+    let longest_s = nodes.iter().map(|it| it.clients.token_lifetime_s).max()?;
+    let tokens = match longest_s {
+        u64::MAX => "have no valid iat or exp".to_owned(),
+        _ => format!("are valid for up to {longest_s} s"),
+    };
+    (longest_s > limit_s as u64).then(|| {
+        format!("locks out connected clients when they reconnect, because their tokens {tokens}")
     })
 }
 

@@ -265,6 +265,40 @@ async fn a_new_list_closes_the_revoked_connections_and_no_others() {
 }
 
 #[tokio::test]
+async fn a_list_drops_the_scheduled_messages_of_its_certificates() {
+    let authority = Authority::new();
+    let devices = NamedListener {
+        tls_client_ca: Some(authority.file()),
+        tls_client_crl: Some(authority.revoke(&[])),
+        ..listener(Transport::Tls)
+    };
+    let node = TestNode::start_limited(
+        |cluster| cluster.settings.get_mut().delayed = true,
+        |config| add(config, &authority, &[("devices", devices)]),
+    )
+    .await;
+    let mut reader = TestClient::connect(node.address, "reader").await;
+    reader.subscribe("a", QoS::AtLeastOnce).await;
+    let mut clients = Vec::new();
+    for (serial, name) in [(200_u64, "thief"), (201, "owner")] {
+        let own = authority.sign(|it| it.serial_number = Some(serial.into()));
+        let socket = present(&authority, Some(&own), address(&node, "devices")).await;
+        clients.push((say_hello(socket.unwrap(), name).await, name));
+    }
+    authority.revoke(&[200]);
+    for (client, name) in &mut clients {
+        client
+            .publish("$delayed/3/a", QoS::AtLeastOnce, *name)
+            .await;
+    }
+    for files in node.node.config().listener_files() {
+        node.node.reload_tls(&files).unwrap();
+    }
+    // The thief's message is due first.
+    assert_eq!(reader.next().await.payload, "owner");
+}
+
+#[tokio::test]
 async fn each_listener_has_its_own_alpn_names() {
     const AWS: &str = "x-amzn-mqtt-ca";
     let authority = Authority::new();

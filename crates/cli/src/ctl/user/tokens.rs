@@ -1,11 +1,14 @@
-//! `ctl user revoke-tokens`: refuses the tokens that a user has got so far.
+//! `ctl user revoke-tokens`: refuses the tokens that a user has got so far. `ctl user
+//! lift-revocation` accepts them again.
 
 use anyhow::bail;
 use clap::Args;
 use magpie_admin::api::tokens::Params;
 use magpie_admin_client::NodeHttp;
 use magpie_audit::escape;
+use serde_json::json;
 
+use super::print;
 use crate::ctl::history::parse_period;
 
 #[derive(Args, Debug)]
@@ -13,14 +16,30 @@ pub(super) struct RevokeArgs {
     /// User name in the tokens
     #[arg(value_name = "NAME")]
     name: String,
-    /// How long the tokens are refused: at least their lifetime, such as 2h; by default 30d
+    /// Refuse the tokens only for this time, such as 2h; by default they are never valid again
     #[arg(long = "for", value_name = "TIME", value_parser = parse_period)]
     for_s: Option<u64>,
+    /// Also cancel all of the user's scheduled messages, which may be those of a thief
+    #[arg(long)]
+    cancel_scheduled: bool,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct LiftArgs {
+    /// User name in the tokens
+    #[arg(value_name = "NAME", required_unless_present = "ended")]
+    name: Option<String>,
+    /// Instead, accept the tokens of all users that are older than a revocation that has ended
+    #[arg(long, conflicts_with = "name")]
+    ended: bool,
 }
 
 impl RevokeArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
-        let query = Params { for_s: self.for_s };
+        let query = Params {
+            for_s: self.for_s,
+            cancel_scheduled: self.cancel_scheduled,
+        };
         let Some(response) = node.revoke_tokens(&self.name, &query).send_if_found()? else {
             bail!("the node is of an older version, which cannot do this; upgrade it");
         };
@@ -34,6 +53,34 @@ impl RevokeArgs {
             escape(&revoked.user),
             revoked.closed,
             revoked.valid_from_s
+        );
+        match revoked.scheduled {
+            Some(0) => {}
+            Some(count) if self.cancel_scheduled => {
+                println!("{count} scheduled messages are cancelled")
+            }
+            Some(count) => println!(
+                "{count} scheduled messages stay; if a token was stolen, repeat this with --cancel-scheduled"
+            ),
+            None => println!("the user's scheduled messages stay, and could not be counted"),
+        }
+        Ok(())
+    }
+}
+
+impl LiftArgs {
+    pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
+        let text = if let Some(name) = &self.name {
+            node.lift_revocation(name).send()?;
+            format!("the revocation of {} is lifted", escape(name))
+        } else {
+            node.lift_lowest_iat().send()?;
+            "the revocations that have ended refuse no token any more".to_owned()
+        };
+        print(
+            json,
+            json!({ "lifted": self.name, "ended": self.ended }),
+            &text,
         );
         Ok(())
     }

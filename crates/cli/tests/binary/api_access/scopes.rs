@@ -125,6 +125,8 @@ const EXPECTED: [(&str, &[&str]); 8] = [
             "POST /sinks/{name}/skip",
             "POST /acl",
             "DELETE /acl/{id}",
+            "DELETE /lowest-iat",
+            "DELETE /users/{name}/revocation",
             "POST /acl/preview",
             "PUT /bans/{target}",
             "DELETE /bans/{target}",

@@ -91,6 +91,7 @@ impl Survey {
         self.ctl("user passwd", &password);
         self.ctl("user superuser", &["ann", "true"]);
         self.ctl("user revoke-tokens", &["ann"]);
+        self.ctl("user lift-revocation", &["ann"]);
         self.ctl("acl add", &["allow", "all", "#"]);
         self.ctl("acl add", &["deny", "subscribe", "secret/#"]);
         let ban = ["client:bad", "--reason", "spam", "--for", "1h"];

@@ -161,6 +161,8 @@ fn users(api: &mut Api, cluster: &Cluster) {
     });
     api.call("DELETE /users/bob/tokens?for_s=60", &NO_BODY, 200);
     api.call("DELETE /users/bob/data", &NO_BODY, 200);
+    api.delete("/users/bob/revocation", 204);
+    api.call("DELETE /lowest-iat", &NO_BODY, 204);
     api.delete("/users/bob", 204);
     api.call("GET /users/bob", &NO_BODY, 404);
 }

@@ -68,6 +68,7 @@ impl Requirement {
     const LAST_RULE_GUARD: Self = Self::new(Version::LAST_RULE_GUARD, None, "a guarded removal of a rule needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const KEY_BANS: Self = Self::new(Version::KEY_BANS, Some("target"), "a ban of a key needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const TOKEN_REVOCATIONS: Self = Self::new(Version::TOKEN_REVOCATIONS, None, "revoking tokens needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    const REVOCATION_ENDS: Self = Self::new(Version::REVOCATION_ENDS, None, "lifting a revocation needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const ONLY_STORED: Self = Self::new(Version::HISTORY_RESTRICTIONS, Some("only_stored"), "only_stored needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const EXPIRY_INTERVALS: Self = Self::new(Version::HISTORY_RESTRICTIONS, Some("expiry_intervals_s"), "a list of expiry intervals needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const HISTORY_EXEMPTIONS: Self = Self::new(Version::HISTORY_EXEMPTIONS, Some("history_exempt"), "an exemption from history quotas needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
@@ -172,6 +173,7 @@ fn of_access(change: &Change) -> Vec<Requirement> {
             BanTarget::Key(_) => vec![Requirement::KEY_BANS],
         },
         Change::RevokeTokens { user: _, revocation: _ } | Change::TidyRevocations { revision: _, earlier_ms: _, later_ms: _ } => vec![Requirement::TOKEN_REVOCATIONS],
+        Change::EndRevocations { now_ms: _, expired_before_s: _ } | Change::LiftRevocation { user: _ } | Change::LiftLowestIat | Change::EraseRevokedName { user: _ } => vec![Requirement::REVOCATION_ENDS],
         Change::SetSuperuser { name: _, is_superuser: _ } | Change::RemoveUser { name: _ } | Change::RemoveRule { id: _ } => Vec::new(),
     }
 }

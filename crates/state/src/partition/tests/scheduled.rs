@@ -142,3 +142,26 @@ fn erasures_remove_the_messages_that_they_name() {
         assert_eq!(waiting(&replica), left);
     }
 }
+
+#[test]
+fn a_message_keeps_its_certificates_and_they_count_towards_the_limits() {
+    let certified = |count| {
+        Record::from(ScheduleRecord::AddCertified {
+            due_ms: 10,
+            permit: Permit::Client,
+            limits: LIMITS,
+            publish: message("a", "pump", Epoch(1)),
+            certificates: vec![[7; 32]; count].into(),
+        })
+    };
+    let mut replica = Replica::of_version(Version::SCHEDULED_CERTIFICATES);
+    replica.send(A1, &[certified(2), certified(32)]);
+    let reloaded = replica.reloaded();
+    let stored = Vec::from_iter(reloaded.schedule().after(Default::default()));
+    let [(_, stored)] = stored[..] else {
+        panic!("only the small one fits: {stored:?}");
+    };
+    assert_eq!(*stored.certificates, [[7; 32]; 2]);
+    assert_eq!(stored.permit, Permit::Client);
+    assert_eq!(stored.publish().message.topic.as_str(), "a");
+}
