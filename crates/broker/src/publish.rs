@@ -52,7 +52,7 @@ pub(crate) use http_api::publish as publish_by_api;
 pub use http_api::{Accepted, NewMessage, NotPublished};
 pub(crate) use packet_ids::InheritedIds;
 use refusal::{Cause, Refusal};
-use retained::DeferredRetained;
+use retained::{DeferredRetained, new_stamp};
 use scheduled::Delay;
 pub(crate) use strict_order::StrictOrder;
 
@@ -334,20 +334,23 @@ impl Publisher {
         outgoing.is_exempt = outgoing.is_exempt && cluster.allows(Version::HISTORY_EXEMPTIONS);
         if !outgoing.is_direct(cluster) {
             let partition = cluster.partition_of(&outgoing.message.topic);
+            let mut stamp = None;
             if outgoing.retain && !matches!(outgoing.purpose, Purpose::Scheduled(_)) {
                 self.retain_behind(cluster, partition, &outgoing.message.topic);
+                stamp = new_stamp(cluster);
             }
-            return self.publish_replicated(partition, &outgoing, Reach::Subscribers);
+            return self.publish_replicated(partition, &outgoing, Reach::Subscribers, stamp);
         }
         if outgoing.retain {
             // Retained messages are stored by the topic's partition, even in the direct class.
             let partition = cluster.partition_of(&outgoing.message.topic);
             if outgoing.qos == QoS::AtMostOnce {
-                self.retain_qos0(partition, &outgoing);
+                self.retain_qos0(cluster, partition, &outgoing);
             } else {
                 self.retain_behind(cluster, partition, &outgoing.message.topic);
                 // The message is acknowledged when it is both committed there and received by the other nodes.
-                self.publish_replicated(partition, &outgoing, Reach::RetainedOnly);
+                let stamp = new_stamp(cluster);
+                self.publish_replicated(partition, &outgoing, Reach::RetainedOnly, stamp);
                 let mut batches = self.replicated.iter_mut();
                 if let Some(batch) = batches.rfind(|it| it.partition == partition) {
                     let retaining = cluster
@@ -416,7 +419,13 @@ impl Publisher {
     }
 
     /// Encodes a message into its partition's batch.
-    fn publish_replicated(&mut self, partition: PartitionId, outgoing: &Outgoing, reach: Reach) {
+    fn publish_replicated(
+        &mut self,
+        partition: PartitionId,
+        outgoing: &Outgoing,
+        reach: Reach,
+        retained_stamp: Option<u64>,
+    ) {
         let dedup = self.dedup_of(outgoing);
         if let Some(Dedup { packet_id, .. }) = dedup {
             // If the client reuses a packet id without PUBREL, the earlier message was refused.
@@ -449,7 +458,10 @@ impl Publisher {
                 .map(retry_digest),
             published_ms: self.published_ms,
             is_exempt: outgoing.is_exempt,
-            extensions: Extensions::NONE,
+            extensions: Extensions {
+                retained_stamp,
+                ..Extensions::NONE
+            },
             condition: match outgoing.purpose {
                 Purpose::Amends(upto) => Some(Condition::Verified(upto)),
                 Purpose::Plain | Purpose::Scheduled(_) => None,

@@ -8,12 +8,14 @@
 //! is the handle from which all other code reads the time. This crate knows no socket, task or file.
 
 mod clock;
+mod hybrid;
 mod interval;
 mod keeper;
 mod reading;
 mod sample;
 
 pub use clock::{Clock, Readings};
+pub use hybrid::HybridClock;
 pub use interval::Interval;
 pub use keeper::{Keeper, Round, Saved, Standing};
 pub use reading::{DueTime, Earlier, Later};

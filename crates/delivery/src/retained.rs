@@ -15,7 +15,7 @@ use futures::future::{BoxFuture, join_all};
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_partitions::query::topic_filters;
-use magpie_partitions::{Error, Partitions, proto};
+use magpie_partitions::{Error, HybridClock, Partitions, proto};
 use magpie_state::{PartitionId, partitions_of_any};
 use magpie_storage::Log;
 use tokio::time::timeout;
@@ -55,13 +55,7 @@ impl Retained {
     /// Starts the background writes and the expiry, once the cluster has formed.
     pub fn form(&self, log: &Log) {
         let partitions = &self.partitions;
-        let write_behind = |it| {
-            WriteBehind::new(
-                partitions.stream(it).clone(),
-                partitions.read_indexes(it).clone(),
-                log.clone(),
-            )
-        };
+        let write_behind = |it| WriteBehind::new(partitions, it, log.clone());
         self.newest
             .get_or_init(|| partitions.all().map(write_behind).collect());
         partitions.groups.lead(
@@ -69,6 +63,12 @@ impl Retained {
             (self.control.clone(), partitions.clock.clone()),
             expiry::lead,
         );
+    }
+
+    /// The clock whose stamps order the writes of each topic.
+    #[must_use]
+    pub const fn hybrid_clock(&self) -> &HybridClock {
+        &self.partitions.hybrid_clock
     }
 
     /// Resolves when the queue of a partition's background writes has capacity.

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use magpie_clock::Clock;
+use magpie_clock::{Clock, HybridClock};
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_raft::{ClusterFormat, ReadRounds, Registry};
 use magpie_rpc::Channels;
@@ -34,6 +34,8 @@ pub struct Partitions {
     pub config: Arc<Config>,
     /// Cluster time.
     pub clock: Clock,
+    /// Stamps the writes of retained messages.
+    pub hybrid_clock: HybridClock,
     /// The replicas on this node.
     pub groups: Groups,
     /// Routes the Raft RPCs to them.
@@ -73,6 +75,7 @@ impl Partitions {
             leaders: Leaders::new(&config),
             config,
             groups: Groups::new(clock.clone()),
+            hybrid_clock: HybridClock::new(clock.clone()),
             clock,
             registry: Arc::new(registry),
             channels,

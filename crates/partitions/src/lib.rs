@@ -45,7 +45,7 @@ pub use interface::status::{
     UpgradeBlocker, ZoneStatus,
 };
 pub use interface::subscribe::{ShareMember, Watch};
-pub use magpie_clock::{Clock, DueTime, Earlier, Later};
+pub use magpie_clock::{Clock, DueTime, Earlier, HybridClock, Later};
 
 /// Messages and services of `/proto/cluster.proto`.
 pub mod proto {

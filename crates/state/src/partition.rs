@@ -47,6 +47,7 @@ mod received;
 mod reserve;
 mod restore;
 mod retained;
+mod retained_order;
 mod rows;
 mod scheduled;
 mod series;
@@ -129,6 +130,7 @@ pub struct PartitionState {
     share_groups: ShareGroups,
     skipped: skipped::Skipped,
     retained: RetainedMessages,
+    clearings: retained_order::Clearings,
     scheduled: Schedule,
     expiries: expiries::Expiries,
     outbox: Outbox,
@@ -283,12 +285,13 @@ impl PartitionState {
         self.version
     }
 
-    /// Whether a session timer, an idempotency key or a history quota needs the clock to
-    /// [advance](PartitionCommand::Tick).
+    /// Whether a session timer, an idempotency key, a cleared topic or a history quota needs the
+    /// clock to [advance](PartitionCommand::Tick).
     #[must_use]
     pub fn has_timers(&self) -> bool {
         self.sessions.has_timers()
             || !self.keys.is_empty()
+            || !self.clearings.is_empty()
             || self.history_quota.has_timers(&self.history)
     }
 
@@ -569,6 +572,7 @@ impl PartitionState {
         let day = self.sessions.clock_ms() / history_quota::DAY_MS;
         self.sessions.tick(elapsed_ms, changed);
         self.keys.tick(elapsed_ms.min(TICK_MS_MAX), changed);
+        self.clearings.tick(self.sessions.clock_ms(), changed);
         if self.sessions.clock_ms() / history_quota::DAY_MS > day {
             self.history_quota.reset(|_| true, changed);
         }

@@ -94,6 +94,8 @@ pub(crate) enum Fault {
     /// Ends connections for each cause, kills a node for the duration, and checks the events and the
     /// alarm about conflicts. It needs `cluster.connection_events`, and occurs only once in a plan.
     ConnectionEvents,
+    /// A client answers or clears the retained messages of a client on another node.
+    RetainedAnswers,
     /// Members of an ordered `$queue/` receive QoS 0 messages that are published on all nodes.
     OrderedQueue,
     /// Members join and are erased, while nodes lose power at this fail point. It needs a short

@@ -195,7 +195,7 @@ impl Plan {
         it.maybe_begin_with_import();
         it.maybe_add_wrong_clocks();
         it.drop_unsuitable_faults();
-        it.maybe_add_ordered_queue();
+        it.maybe_add_qos0_order();
         it.maybe_add_connection_events();
         it.maybe_add_sensors();
         it.maybe_add_logouts();

@@ -10,7 +10,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use magpie_codec::{Packet, PacketId, QoS, ReasonCode, Subscribe, SubscriptionOptions, Will};
+use magpie_codec::{
+    Connect, Packet, PacketId, QoS, ReasonCode, Subscribe, SubscriptionOptions, Will,
+};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -33,6 +35,9 @@ const VICTIM: usize = 2;
 /// No wildcard of the auditor matches a topic that begins with `$`.
 const KNOWN: &str = "$ceiling/known";
 const NEW: &str = "$ceiling/new";
+/// The heavy user's device sets these before the state is full.
+const STATUS: &str = "$ceiling/device/status";
+const READING: &str = "$ceiling/device/reading";
 /// A reader has all its messages when none has arrived for this long.
 const QUIET: Duration = Duration::from_secs(3);
 const RECOVERED_WITHIN_S: u32 = 30;
@@ -41,7 +46,10 @@ pub(super) async fn observe(world: &World) -> Result<(), Violation> {
     operator::await_redundancy(world).await;
     let guarantee = violates("at the ceiling of memory, only growth is refused");
     if world.partitions.get() > 1 {
-        return Box::pin(lending::observe(world)).await.map_err(&guarantee);
+        Box::pin(lending::observe(world))
+            .await
+            .map_err(&guarantee)?;
+        return Box::pin(fill_disk(world)).await.map_err(&guarantee);
     }
     // The routes come first, because they get only the memory that the partition has left.
     Box::pin(fill_routes()).await.map_err(&guarantee)?;
@@ -58,6 +66,8 @@ async fn fill_state(world: &World) -> anyhow::Result<()> {
     light.retain(NEW, "new").await?;
 
     let mut heavy = Publisher::connect(0, HEAVY).await?;
+    heavy.retain(STATUS, "online").await?;
+    heavy.retain(READING, "1").await?;
     let mut stored = heavy.fill(Kind::Retained(1000)).await?;
     ensure!(
         (BUDGET_BYTES / 2..BUDGET_BYTES).contains(&(stored.len() * 1000)),
@@ -88,12 +98,12 @@ async fn fill_state(world: &World) -> anyhow::Result<()> {
     reader
         .subscribe(&format!("{}/#", Kind::Retained(0).prefix()))
         .await?;
-    expect_exactly(reader, &stored).await?;
+    tokio::try_join!(expect_exactly(reader, &stored), expect_no_outdated_values())?;
 
     for topic in stored
         .iter()
         .map(String::as_str)
-        .chain([KNOWN, NEW, "$ceiling/newcomer"])
+        .chain([KNOWN, NEW, STATUS, "$ceiling/newcomer"])
     {
         heavy.retain(topic, "").await?;
     }
@@ -140,6 +150,43 @@ async fn expect_refusals() -> anyhow::Result<()> {
         status == 409 && String::from_utf8_lossy(&body).contains("memory_max"),
         "a join gets {status} {body:?}"
     );
+    Ok(())
+}
+
+/// A slightly longer will replaces its retained message, and a far longer QoS 0 message removes it.
+async fn expect_no_outdated_values() -> anyhow::Result<()> {
+    let offline = format!("{:<120}", "offline");
+    let will = Will {
+        topic: STATUS.try_into()?,
+        payload: offline.clone().into(),
+        qos: QoS::AtLeastOnce,
+        retain: true,
+        delay_interval_s: 0,
+        properties: None,
+    };
+    let mut watcher = Canary::connect(1, "watcher", SUPERUSER).await?;
+    watcher.subscribe(STATUS).await?;
+    let claims = json!({"sub": HEAVY, "root": true});
+    let with_will = |it: &mut Connect| it.will = Some(Box::new(will));
+    drop(Canary::open(0, "dying", claims.clone(), with_will).await?);
+    watcher.expect_message(&offline).await?;
+
+    watcher.subscribe(READING).await?;
+    let reading = "2".repeat(5000);
+    let mut device = Canary::open(0, "sensor", claims, |_| ()).await?;
+    device
+        .send_retained(READING, &reading, QoS::AtMostOnce)
+        .await?;
+    watcher.expect_message(&reading).await?;
+    device.disconnect().await;
+    watcher.disconnect().await;
+
+    let values = canary::retained_values(1, "$ceiling/device/+").await?;
+    ensure!(
+        values == [(STATUS.to_owned(), offline)].into(),
+        "a new subscriber gets {values:?}"
+    );
+    count("ceiling: no outdated value stays");
     Ok(())
 }
 
@@ -197,6 +244,27 @@ async fn fill_index(world: &World) -> anyhow::Result<()> {
         sleep(Duration::from_secs(1)).await;
     }
     bail!("the index stays full after its messages are delivered")
+}
+
+/// A node with a nearly full disk stores no retained QoS 0 message, but removes the outdated one.
+async fn fill_disk(world: &World) -> anyhow::Result<()> {
+    let mut light = Publisher::connect(0, LIGHT).await?;
+    light.retain(READING, "1").await?;
+    let disk = &world.machines[0].disk;
+    disk.leave_free(Some(100 << 20));
+    while !light.send(Kind::Plain, 1).await?.is_empty() {
+        sleep(QUIET).await;
+    }
+    let mut device = Canary::connect(0, "sensor", SUPERUSER).await?;
+    device.send_retained(READING, "2", QoS::AtMostOnce).await?;
+    device.disconnect().await;
+    let values = canary::retained_values(1, READING).await?;
+    disk.leave_free(None);
+    ensure!(values.is_empty(), "a full disk leaves {values:?}");
+    while light.send(Kind::Plain, 1).await?.is_empty() {
+        sleep(QUIET).await;
+    }
+    Ok(())
 }
 
 /// A clean session fills the control group with routes.

@@ -11,7 +11,7 @@ use super::backups::{self, Backups};
 use super::{
     ceiling, clean_start, clocks, connections, costs, deletions, fleet, greed, hoarder, logouts,
     membership_files, operator, ordered_queue, outcast, partial_partition, permissions, rebalance,
-    refill, rollback, slips, slowness,
+    refill, retained_answers, rollback, slips, slowness,
 };
 use crate::hooks::ARMED;
 use crate::machine::Machine;
@@ -60,6 +60,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::Revocations
         | Fault::Fleet
         | Fault::Logouts
+        | Fault::RetainedAnswers
         | Fault::Greed
         | Fault::Ceiling
         | Fault::ObservedRebalance
@@ -82,9 +83,11 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         Fault::Isolate(node) => Trouble::Isolated(node),
         Fault::Freeze(node) => Trouble::Frozen(node),
         Fault::WrongClock { .. } if clocks::outvote_one(&world) => Trouble::Outside,
-        Fault::FailReceiver | Fault::CleanStart | Fault::OrderedQueue | Fault::Hoard => {
-            Trouble::Outside
-        }
+        Fault::RetainedAnswers
+        | Fault::FailReceiver
+        | Fault::CleanStart
+        | Fault::OrderedQueue
+        | Fault::Hoard => Trouble::Outside,
         _ => Trouble::Other,
     };
     let index = world.record.borrow().faults.len();
@@ -194,6 +197,7 @@ pub(super) async fn apply(
             }
         }
         Fault::Costs => Box::pin(costs::observe(world, time)).await?,
+        Fault::RetainedAnswers => Box::pin(retained_answers::observe(world)).await?,
         Fault::Hoard => Box::pin(hoarder::observe(world)).await?,
         Fault::Slow(it) => slowness::inject(world, it, time).await,
         Fault::ObservedSlow(it) => Box::pin(slowness::observe(world, it, time)).await?,

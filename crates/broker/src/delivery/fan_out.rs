@@ -15,6 +15,7 @@ use magpie_state::{ClientId, PartitionId, Position};
 use smallvec::SmallVec;
 
 use crate::clock;
+use crate::delivery::positions::TailPositions;
 use crate::delivery::samplers::Samplers;
 use crate::delivery::subscribers::{Fit, Members, Receiver, Receivers, Subscribers, TopicMatch};
 use crate::mailbox::Wakes;
@@ -128,6 +129,10 @@ impl Deliverer {
 
     pub(crate) fn samplers(&self) -> &Samplers {
         &self.subscribers.samplers
+    }
+
+    pub(crate) fn positions(&self) -> &TailPositions {
+        &self.subscribers.positions
     }
 
     /// Looks up the current subscribers of `topic`.

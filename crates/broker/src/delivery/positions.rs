@@ -44,6 +44,11 @@ impl TailPositions {
         self.of(partition).begun.store(index, Ordering::SeqCst);
     }
 
+    /// The last entry whose delivery has begun.
+    pub(crate) fn last_begun(&self, partition: PartitionId) -> u64 {
+        self.of(partition).begun.load(Ordering::SeqCst)
+    }
+
     /// Marks everything up to `index` as offered.
     pub(crate) fn pass(&self, partition: PartitionId, index: u64) {
         self.of(partition).passed.store(index, Ordering::SeqCst);
@@ -65,7 +70,7 @@ impl TailPositions {
     pub(crate) fn begun(&self, filter: &TopicFilter, at_least: &[(PartitionId, u64)]) -> Indexes {
         let begun = |partition: PartitionId| {
             let least = at_least.binary_search_by_key(&partition, |(of, _)| *of);
-            let begun = self.of(partition).begun.load(Ordering::SeqCst);
+            let begun = self.last_begun(partition);
             (partition, begun.max(least.map_or(0, |at| at_least[at].1)))
         };
         partitions_of(filter, self.partitions())

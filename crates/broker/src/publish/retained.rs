@@ -5,13 +5,20 @@
 
 use magpie_cluster::{Cluster, RetainedSlot, RetainedWrite};
 use magpie_codec::TopicName;
-use magpie_state::{EncodedRecords, Extensions, PartitionId, PublishHead, Reach};
+use magpie_state::{EncodedRecords, Extensions, PartitionId, PublishHead, Reach, Version};
 
 use super::{Outgoing, Publisher, Submitting};
 
 impl Publisher {
     /// Collects a retained QoS 0 message. It is stored in the background, and its delivery does not wait for that.
-    pub(super) fn retain_qos0(&mut self, partition: PartitionId, outgoing: &Outgoing) {
+    pub(super) fn retain_qos0(
+        &mut self,
+        cluster: &Cluster,
+        partition: PartitionId,
+        outgoing: &Outgoing,
+    ) {
+        let stamp = new_stamp(cluster);
+        let seen_index = stamp.map(|_| self.deliverer.positions().last_begun(partition));
         let (_, owner) = self.key_and_owner(outgoing);
         let head = PublishHead {
             client: &self.client,
@@ -26,7 +33,10 @@ impl Publisher {
             original: None,
             condition: None,
             is_exempt: false,
-            extensions: Extensions::NONE,
+            extensions: Extensions {
+                retained_stamp: stamp,
+                seen_index,
+            },
         };
         let mut record = EncodedRecords::default();
         record.push_publish(&head, &outgoing.message);
@@ -34,6 +44,7 @@ impl Publisher {
             client: self.client.clone(),
             partition,
             topic: outgoing.message.topic.clone(),
+            stamp,
             record,
         });
     }
@@ -74,6 +85,13 @@ impl Publisher {
         let partitions = std::mem::take(&mut self.retained_partitions);
         (!partitions.is_empty()).then(|| cluster.retained.retained_by(partitions))
     }
+}
+
+/// A stamp for a retained write that a client makes now, if the cluster's data format has stamps.
+pub(super) fn new_stamp(cluster: &Cluster) -> Option<u64> {
+    cluster
+        .allows(Version::RETAINED_STAMPS)
+        .then(|| cluster.retained.hybrid_clock().stamp())
 }
 
 /// Retained QoS 0 messages that must follow the submissions of their burst. Dropping this hands them to the cluster, so they are stored even if the

@@ -53,6 +53,7 @@ fn a_burst_makes_one_submission_per_partition() {
             PartitionId(partition),
             &outgoing(topic, b"x"),
             Reach::Subscribers,
+            None,
         );
     }
     let batches: Vec<_> = publisher
@@ -84,7 +85,7 @@ fn a_packet_id_is_released_where_its_last_message_is() {
             packet_id: Some(id),
             ..outgoing("a", b"x")
         };
-        publisher.publish_replicated(PartitionId(partition), &outgoing, Reach::Subscribers);
+        publisher.publish_replicated(PartitionId(partition), &outgoing, Reach::Subscribers, None);
     }
     assert_eq!(publisher.take_unreleased(id), Some(PartitionId(5)));
     assert_eq!(publisher.take_unreleased(id), None);
@@ -98,6 +99,7 @@ fn a_large_burst_makes_several_submissions_in_order() {
             PartitionId(0),
             &outgoing("a", &[0; 100_000]),
             Reach::Subscribers,
+            None,
         );
     }
     let counts: Vec<_> = publisher

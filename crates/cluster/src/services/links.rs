@@ -101,6 +101,8 @@ impl LinkService {
                 return None;
             }
             if frame.count > 0 {
+                // This precedes the delivery, so that every answer gets a later stamp.
+                self.retained.hybrid_clock().observe(frame.retained_stamp);
                 self.deliver(&source, &frame, taken.upto).await?;
                 taken.upto = taken.upto.max(frame.first + u64::from(frame.count) - 1);
             }

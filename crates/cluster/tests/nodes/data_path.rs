@@ -248,6 +248,7 @@ async fn the_newest_retained_message_stays_when_both_wait_for_room() {
             client: publisher.clone(),
             partition,
             topic: topic.clone(),
+            stamp: None,
             record: record(&key, "old", QoS::AtMostOnce),
         };
         let (done, outcome) = oneshot::channel();

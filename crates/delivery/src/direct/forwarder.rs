@@ -46,6 +46,7 @@ impl Forwarder {
             members: plane.members.clone(),
             links: Links::new(
                 partitions.channels.clone(),
+                partitions.hybrid_clock.clone(),
                 partitions.config.queue_bytes,
                 partitions.config.publish_deadline,
                 partitions.stop.clone(),

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use magpie_codec::QoS;
-use magpie_partitions::{Direct, DirectOutcome};
+use magpie_partitions::{Direct, DirectOutcome, HybridClock};
 use magpie_rpc::Channels;
 use magpie_state::NodeId;
 use parking_lot::{Mutex, RwLock};
@@ -40,6 +40,7 @@ pub(crate) struct Links {
 
 struct LinkPool {
     channels: Channels,
+    hybrid_clock: HybridClock,
     /// Limit on the queued and unacknowledged bytes of one link.
     queue_bytes: usize,
     deadline: Duration,
@@ -60,6 +61,7 @@ pub(super) struct Pending {
 impl Links {
     pub(crate) fn new(
         channels: Channels,
+        hybrid_clock: HybridClock,
         queue_bytes: usize,
         deadline: Duration,
         stop: CancellationToken,
@@ -70,6 +72,7 @@ impl Links {
         Self {
             inner: Arc::new(LinkPool {
                 channels,
+                hybrid_clock,
                 queue_bytes,
                 deadline,
                 links: Mutex::default(),
@@ -139,6 +142,7 @@ impl Links {
         let start = || {
             let LinkPool {
                 channels,
+                hybrid_clock,
                 queue_bytes,
                 deadline,
                 stop,
@@ -147,6 +151,7 @@ impl Links {
             LinkQueue::start(
                 node,
                 channels.clone(),
+                hybrid_clock.clone(),
                 *queue_bytes,
                 *deadline,
                 stop.child_token(),

@@ -4,6 +4,8 @@
 //! partition's stream, later messages wait here, each replacing the previous one of its topic. So a topic that is set a thousand times a
 //! second costs one record per commit, not a thousand.
 //!
+//! An answer to such a message can commit before it. The message's stamp then lets the partition ignore it.
+//!
 //! A later subscriber on any node must still find these messages. So a SUBSCRIBE asks every node to [settle](WriteBehind::settle) those
 //! that match its filters, and reads retained messages as of the returned index. This costs a publisher nothing, and a SUBSCRIBE one call
 //! to each node; it waits for a commit only if a message that may match is uncommitted.
@@ -15,12 +17,15 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
+use bytes::Bytes;
 use foldhash::fast::RandomState;
 use futures::FutureExt;
-use magpie_codec::{TopicFilter, TopicName};
+use magpie_codec::{Message, TopicFilter, TopicName};
+use magpie_partitions::Partitions;
+use magpie_partitions::groups::Groups;
 use magpie_partitions::read_index::ReadIndexes;
 use magpie_partitions::stream::{Records, Stream};
-use magpie_state::{ClientId, EncodedRecords, PartitionId};
+use magpie_state::{ClientId, EncodedRecords, PartitionId, Publish};
 use magpie_storage::{Log, Space};
 use metrics::{Counter, counter};
 use parking_lot::Mutex;
@@ -50,6 +55,9 @@ pub struct RetainedWrite {
     pub partition: PartitionId,
     /// A newer message to the same topic replaces this one while it waits.
     pub topic: TopicName,
+    /// The stamp in its record, which says which of two messages is newer. Without stamps, the
+    /// message that is queued later is.
+    pub stamp: Option<u64>,
     /// A retain-only publish record.
     pub record: EncodedRecords,
 }
@@ -82,6 +90,8 @@ pub(crate) struct WriteBehind {
 }
 
 struct RetainedQueue {
+    partition: PartitionId,
+    groups: Groups,
     stream: Stream,
     read_index: ReadIndexes,
     log: Log,
@@ -93,7 +103,7 @@ struct RetainedQueue {
 
 #[derive(Default)]
 struct Table {
-    waiting: HashMap<TopicName, EncodedRecords, RandomState>,
+    waiting: HashMap<TopicName, Waiting, RandomState>,
     /// The size of `waiting`.
     bytes: usize,
     /// Cancelled when the submission of the records now in `waiting` completes.
@@ -111,6 +121,11 @@ struct Table {
     upto: (u64, u64),
 }
 
+struct Waiting {
+    stamp: Option<u64>,
+    record: EncodedRecords,
+}
+
 struct InFlight {
     topics: HashSet<TopicName, RandomState>,
     answered: CancellationToken,
@@ -124,7 +139,11 @@ impl WriteBehind {
             self.submit_held(message);
             return false;
         }
-        if self.shared.table.lock().put(&message.topic, message.record) {
+        let waiting = Waiting {
+            stamp: message.stamp,
+            record: message.record,
+        };
+        if self.shared.table.lock().put(&message.topic, waiting) {
             self.shared.replaced.increment(1);
         }
         true
@@ -135,11 +154,13 @@ impl WriteBehind {
         self.shared.table.lock().is_queuing
     }
 
-    pub(crate) fn new(stream: Stream, read_index: ReadIndexes, log: Log) -> Self {
+    pub(crate) fn new(partitions: &Partitions, partition: PartitionId, log: Log) -> Self {
         Self {
             shared: Arc::new(RetainedQueue {
-                stream,
-                read_index,
+                partition,
+                groups: partitions.groups.clone(),
+                stream: partitions.stream(partition).clone(),
+                read_index: partitions.read_indexes(partition).clone(),
                 log,
                 table: Mutex::default(),
                 queued: Notify::new(),
@@ -154,9 +175,12 @@ impl WriteBehind {
         if !table.is_due(at_once) {
             return;
         }
-        let (number, records) = table.take();
+        let (number, mut records) = table.take();
         drop(table);
         if self.shared.log.space() != Space::Ok {
+            records.encoded = self.removals(records.encoded);
+        }
+        if records.encoded.count() == 0 {
             self.queued();
             return self.answered(number);
         }
@@ -175,6 +199,24 @@ impl WriteBehind {
         if submitting.as_mut().poll(&mut now).is_pending() {
             magpie_task::spawn(submitting);
         }
+    }
+
+    /// Turns writes for which the disk has no space into removals, so that no outdated message
+    /// stays retained. A topic that has none in this node's replica needs no record at all.
+    fn removals(&self, writes: EncodedRecords) -> EncodedRecords {
+        let replica = self.shared.groups.current(self.shared.partition);
+        let mut rest = writes.into_bytes();
+        let mut removals = EncodedRecords::default();
+        while let Ok(write) = Publish::decode(&mut rest) {
+            let topic = &write.message.topic;
+            let may_have_one = replica
+                .as_ref()
+                .is_none_or(|it| it.with_state(|state| state.retained().contains(topic)));
+            if may_have_one {
+                removals.push_publish(&write.head(), &Message::new(topic.clone(), Bytes::new()));
+            }
+        }
+        removals
     }
 
     /// Records that the stream has accepted the last submission.
@@ -269,12 +311,18 @@ impl WriteBehind {
 }
 
 impl Table {
-    /// Stores the newest message of a topic, and returns whether it replaced another.
-    fn put(&mut self, topic: &TopicName, record: EncodedRecords) -> bool {
-        let replaced = self.forget(topic);
-        self.bytes += weight(&record);
-        self.waiting.insert(topic.compact(), record);
-        replaced
+    /// Keeps the newest message of a topic, and returns whether that has replaced another.
+    fn put(&mut self, topic: &TopicName, new: Waiting) -> bool {
+        if let Some(known) = self.waiting.get_mut(topic) {
+            if new.stamp >= known.stamp {
+                self.bytes = self.bytes + weight(&new.record) - weight(&known.record);
+                *known = new;
+            }
+            return true;
+        }
+        self.bytes += weight(&new.record);
+        self.waiting.insert(topic.compact(), new);
+        false
     }
 
     fn is_due(&self, at_once: bool) -> bool {
@@ -297,7 +345,7 @@ impl Table {
 
     fn forget(&mut self, topic: &TopicName) -> bool {
         let forgotten = self.waiting.remove(topic);
-        if let Some(record) = &forgotten {
+        if let Some(Waiting { record, .. }) = &forgotten {
             self.bytes -= weight(record);
         }
         forgotten.is_some()
@@ -325,15 +373,15 @@ impl Table {
         let mut topics = HashSet::default();
         let mut records = EncodedRecords::default();
         let (mut count, mut length) = (0, 0);
-        let may_go = |_: &TopicName, record: &mut EncodedRecords| {
+        let may_go = |_: &TopicName, waiting: &mut Waiting| {
             let has_room = count < RECORDS_MAX && length < RECORDS_BYTES;
             if has_room {
                 count += 1;
-                length += record.size();
+                length += waiting.record.size();
             }
             has_room
         };
-        for (topic, record) in self.waiting.extract_if(may_go) {
+        for (topic, Waiting { record, .. }) in self.waiting.extract_if(may_go) {
             self.bytes -= weight(&record);
             records.append(&record);
             topics.insert(topic);
@@ -409,8 +457,15 @@ mod tests {
         EncodedRecords::of(&[Record::NodeAlive { at_ms }])
     }
 
+    fn unstamped(record: EncodedRecords) -> Waiting {
+        Waiting {
+            stamp: None,
+            record,
+        }
+    }
+
     fn put(table: &mut Table, topic: &'static str, at_ms: u64) -> bool {
-        table.put(&TopicName::from_static(topic), record(at_ms))
+        table.put(&TopicName::from_static(topic), unstamped(record(at_ms)))
     }
 
     fn is_unsettled(table: &Table, filter: &'static str) -> bool {
@@ -449,6 +504,20 @@ mod tests {
     }
 
     #[test]
+    fn a_message_that_is_queued_late_does_not_replace_its_answer() {
+        let mut table = Table::default();
+        for stamp in [1, 3, 2] {
+            let waiting = Waiting {
+                stamp: Some(stamp),
+                record: record(stamp),
+            };
+            table.put(&TopicName::from_static("a"), waiting);
+        }
+        assert_eq!(table.take().1.encoded, record(3));
+        assert_eq!(table.bytes, 0);
+    }
+
+    #[test]
     fn what_clients_submit_holds_nothing_back_and_is_waited_for() {
         let mut table = Table::default();
         let number = table.note(&TopicName::from_static("a"));
@@ -468,10 +537,10 @@ mod tests {
         let long = vec![Record::NodeAlive { at_ms: 1 }; BYTES_MAX / 4 / record(1).size()];
         let long = EncodedRecords::of(&long);
         for topic in ["a", "a", "a", "a", "a", "b", "c"] {
-            table.put(&TopicName::from_static(topic), long.clone());
+            table.put(&TopicName::from_static(topic), unstamped(long.clone()));
         }
         assert!(!table.is_due(false), "of three topics, three messages");
-        table.put(&TopicName::from_static("d"), long);
+        table.put(&TopicName::from_static("d"), unstamped(long));
         assert!(table.is_due(false));
     }
 
@@ -480,7 +549,7 @@ mod tests {
         let mut table = Table::default();
         for number in 0..=RECORDS_MAX {
             let topic = TopicName::try_from(number.to_string()).expect("a topic");
-            table.put(&topic, record(1));
+            table.put(&topic, unstamped(record(1)));
         }
         let unsettled = table.unsettled(None);
         let (number, records) = table.take();

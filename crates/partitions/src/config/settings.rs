@@ -99,7 +99,7 @@ pub struct ClusterSettings {
     /// Light users have a reserve beyond the limit, as large as the part of the heaviest user.
     pub retained_max: u64,
     /// Maximum size of all retained messages in the cluster, headers included. The policy is that of `retained_max`, and also applies to a
-    /// replacement that is larger.
+    /// replacement that is larger. If that is a QoS 0 message or a will, it removes the old message.
     pub retained_bytes_max: ByteSize,
     /// Whether client events, such as connects and disconnects, are published under `$events/`. A subscriber needs an ACL rule that allows reading
     /// them.

@@ -5,9 +5,10 @@
 //! applied the commands, and a change of an estimate needs a new data format.
 
 use super::holdings::Holdings;
+use super::retained::SLIGHT_GROWTH_BYTES;
 use super::sessions::{SessionMemory, settle_memory};
 use super::{PartitionState, ShareMemberId};
-use crate::{Condition, NodeIncarnation, Record, ScheduleRecord, TopicMembershipRecord};
+use crate::{Condition, NodeIncarnation, Record, ScheduleRecord, TopicMembershipRecord, Version};
 
 /// With this much free below the ceiling, it makes no difference whether a user is light.
 const AMPLE_BYTES: u64 = 4 << 20;
@@ -129,7 +130,25 @@ impl PartitionState {
         let while_light = (heaviest / 2).saturating_sub(weight.own);
         let limit = share.state_ceiling().saturating_add(share.reserve());
         let as_light = limit.saturating_sub(total).min(while_light);
-        Headroom(free.max(as_light).max(self.credit_for(record)))
+        // The other half of the reserve stays with light users.
+        let half_reserve = (limit - share.reserve() / 2).saturating_sub(total);
+        let as_replacement = half_reserve.min(self.slight_growth_of(record));
+        let credit = self.credit_for(record);
+        Headroom(free.max(as_light).max(as_replacement).max(credit))
+    }
+
+    /// The bytes that a record may take from the reserve because it replaces a retained message.
+    fn slight_growth_of(&self, record: &Record) -> u64 {
+        match record {
+            Record::Publish(publish)
+                if self.version >= Version::RETAINED_AT_LIMITS
+                    && publish.head().changes_retained()
+                    && self.retained.contains(&publish.message.topic) =>
+            {
+                SLIGHT_GROWTH_BYTES
+            }
+            _ => 0,
+        }
     }
 
     fn credit_for(&self, record: &Record) -> u64 {

@@ -11,9 +11,10 @@ use super::keys::{KeyLookup, Keys};
 use super::memory::Headroom;
 use super::received::{PacketIdCheck, Received};
 use super::retained::{RetainOutcome, RetainedMessages};
+use super::retained_order::{Clearings, LastWrite};
 use super::{Changed, HistoryState, Outcome, PartitionLimits, PartitionState, Rejection, Schedule};
 use crate::{
-    ClientId, Condition, Dedup, Erasure, NodeIncarnation, Position, Publish, PublishKey,
+    ClientId, Condition, Dedup, Erasure, NodeIncarnation, Position, Publish, PublishKey, Reach,
     ScheduleRecord, Version,
 };
 
@@ -32,6 +33,9 @@ pub(super) struct MessageHandler<'a> {
     received: &'a mut Received,
     keys: &'a mut Keys,
     retained: &'a mut RetainedMessages,
+    clearings: &'a mut Clearings,
+    /// The partition's clock.
+    clock_ms: u64,
     scheduled: &'a mut Schedule,
     expiries: &'a mut Expiries,
     pub(super) erasures: &'a mut PendingErasures,
@@ -67,6 +71,8 @@ impl PartitionState {
             received: &mut self.received,
             keys: &mut self.keys,
             retained: &mut self.retained,
+            clearings: &mut self.clearings,
+            clock_ms: self.sessions.clock_ms(),
             scheduled: &mut self.scheduled,
             expiries: &mut self.expiries,
             erasures: &mut self.erasures,
@@ -213,7 +219,7 @@ impl MessageHandler<'_> {
         let user = publish.user().map_or("", |it| it.as_str()).as_bytes();
         if let (Some(sent), Some(stored)) = (&publish.key, &stored_key) {
             match self.keys.find(sent, stored) {
-                KeyLookup::New if !self.keys.admits(user, self.limits.keys_max, self.version) => {
+                KeyLookup::New if !self.admits_key(user, publish) => {
                     self.forget_packet_id(publish);
                     return outcome.full.push(ordinal);
                 }
@@ -249,6 +255,24 @@ impl MessageHandler<'_> {
         }
     }
 
+    /// Whether the limit on idempotency keys allows that of a new message. A message that frees
+    /// memory may exceed the limit by half.
+    fn admits_key(&self, user: &[u8], publish: &Publish) -> bool {
+        let limit = self.limits.keys_max;
+        let extended = limit.saturating_add(limit.div_ceil(2));
+        self.keys.admits(user, limit, self.version)
+            || (self.version >= Version::RETAINED_AT_LIMITS
+                && self.keys.admits(user, extended, self.version)
+                && self.frees(Keys::KEY_BYTES, publish))
+    }
+
+    /// Whether a message removes another, or replaces a retained one and saves at least `bytes`.
+    fn frees(&self, bytes: u64, publish: &Publish) -> bool {
+        publish.is_delete()
+            || self.retained.is_cleared_by(publish)
+            || self.retained.frees(bytes, publish, self.version)
+    }
+
     /// Takes the memory for a new message's idempotency key and Packet Identifier from the
     /// headroom. Returns false if they do not fit.
     fn reserve_marks(&mut self, publish: &Publish) -> bool {
@@ -258,7 +282,7 @@ impl MessageHandler<'_> {
             .map_or(0, |_| self.received.growth(&publish.client));
         let fits = self.headroom.admits(key + packet_id);
         self.headroom = self.headroom.after(key + packet_id);
-        fits || publish.is_delete() || self.retained.is_cleared_by(publish)
+        fits || self.frees(key + packet_id, publish)
     }
 
     /// Runs `effect` if the history quota allows the message, and counts it if that succeeds.
@@ -306,7 +330,16 @@ impl MessageHandler<'_> {
                 return Err(Dropped::Needless);
             }
         };
-        self.within_quota(charge, |this| this.retain(at, is_awaited, publish))?;
+        let effect = self.within_quota(charge, |this| this.retain(at, is_awaited, publish));
+        if effect.is_err() && !is_awaited && self.version >= Version::RETAINED_AT_LIMITS {
+            // A history quota drops this will, which must still end the value that it was to replace.
+            let unpublished = Publish {
+                reach: Reach::RetainedOnly,
+                ..publish.clone()
+            };
+            self.retain(at, is_awaited, &unpublished)?;
+        }
+        effect?;
         if let Some(erasure) = erasure {
             self.add_erasure(at, erasure);
         }
@@ -315,24 +348,41 @@ impl MessageHandler<'_> {
 
     fn retain(&mut self, at: Position, is_awaited: bool, publish: &Publish) -> Result<(), Dropped> {
         // [MQTT-3.3.1-8], [MQTT-3.3.1-12 v3.1.1]
-        if publish.head().changes_retained() {
-            let kept = self.retained.publish(
-                at,
-                publish,
-                self.limits,
-                self.headroom,
-                self.version,
-                self.changed,
-            );
-            // If a retained message limit is reached, reject a message whose publisher waits for an acknowledgement. Any other message is
-            // delivered without being retained, because there is no way to report the rejection.
-            if publish.qos > QoS::AtMostOnce && is_awaited {
-                return match kept {
-                    RetainOutcome::Done => Ok(()),
-                    RetainOutcome::Full => Err(Dropped::Full),
-                    RetainOutcome::MemoryFull => Err(Dropped::Rejected(Rejection::MemoryFull)),
-                };
+        if !publish.head().changes_retained() {
+            return Ok(());
+        }
+        if self.retained.is_outdated(at, publish, self.clearings) {
+            magpie_failpoint::case!("a retained message commits after a newer one");
+            return Ok(());
+        }
+        let topic = &publish.message.topic;
+        let outcome = self.retained.publish(
+            at,
+            publish,
+            self.limits,
+            self.headroom,
+            self.version,
+            self.changed,
+        );
+        // Only a publisher that waits for an acknowledgement can learn of a refusal.
+        let is_refusable = publish.qos > QoS::AtMostOnce && is_awaited;
+        match outcome {
+            RetainOutcome::Done if !publish.message.payload.is_empty() => return Ok(()),
+            RetainOutcome::Full if is_refusable => return Err(Dropped::Full),
+            RetainOutcome::MemoryFull if is_refusable => {
+                return Err(Dropped::Rejected(Rejection::MemoryFull));
             }
+            // The message is delivered, so new subscribers must not get the one that it replaces.
+            RetainOutcome::Full | RetainOutcome::MemoryFull
+                if self.version >= Version::RETAINED_AT_LIMITS =>
+            {
+                self.retained.clear(topic.as_str(), self.changed);
+            }
+            RetainOutcome::Done | RetainOutcome::Full | RetainOutcome::MemoryFull => {}
+        }
+        if let Some(write) = LastWrite::of(at, publish) {
+            self.clearings
+                .note(topic, write, self.clock_ms, self.limits, self.changed);
         }
         Ok(())
     }

@@ -6,6 +6,7 @@
 use std::collections::HashSet;
 
 use super::chats::memberships::rebuild_directories;
+use super::retained_order::Clearings;
 use super::{PartitionState, fences, predecessors, received, streams};
 use crate::{
     MembershipChange, NodeIncarnation, PartitionId, Position, Version, partition_of, partitions_of,
@@ -141,6 +142,7 @@ impl PartitionState {
             received,
             fences,
             predecessors,
+            clearings,
             erasures,
             digest,
             history,
@@ -171,6 +173,7 @@ impl PartitionState {
         *received = received::Received::default();
         *fences = fences::Fences::default();
         *predecessors = predecessors::Predecessors::default();
+        *clearings = Clearings::default();
         erasures.restore();
         history.restore();
         sinks.restore();

@@ -9,6 +9,7 @@ use magpie_codec::{TopicFilter, TopicName};
 
 use super::holdings::Holdings;
 use super::memory::{Headroom, MessageCost, Weight};
+use super::retained_order::{Clearings, LastWrite, may_be_outdated_by};
 use super::{Changed, PartitionLimits, table};
 use crate::wire::read_u64;
 use crate::{
@@ -22,6 +23,11 @@ const EXPIRED_AT_ONCE_MAX: usize = 4096;
 const TESTED_MAX: usize = 16;
 /// A message also takes its [topic](Entry::topic_bytes). All replicas must use the same value.
 const COST: MessageCost = MessageCost { overhead: 176 };
+/// A retained message may grow by this much beyond a limit, so that "offline" can replace "online".
+/// All replicas must use the same value, as for the next one.
+pub(super) const SLIGHT_GROWTH_BYTES: u64 = 256;
+/// All such growth together exceeds the limit on bytes by at most the limit divided by this.
+const SLIGHT_GROWTH_DIVISOR: u64 = 40;
 
 /// The retained message of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,50 +89,14 @@ impl RetainedMessages {
         // [MQTT-3.3.1-6], [MQTT-3.3.1-7], [MQTT-3.3.1-10 v3.1.1], [MQTT-3.3.1-11 v3.1.1]: an empty payload removes the
         // retained message.
         if publish.message.payload.is_empty() {
-            if self.remove(topic) {
-                changed.insert(key(topic));
-            }
+            self.clear(topic, changed);
             return RetainOutcome::Done;
         }
-        let mut row = BytesMut::new();
-        row.put_u64_le(position.0);
-        let head = PublishHead {
-            // The table of idempotency keys stores it.
-            key: None,
-            condition: None,
-            is_exempt: false,
-            extensions: Extensions::NONE,
-            ..publish.head()
-        };
-        encode_publish(&head, &publish.message, &mut row);
-        let entry = Entry {
-            expires_ms: publish.expires_ms(),
-            row: row[..].into(),
-        };
-        let bytes = entry.record().len() as u64;
-        let known = self.by_topic.get(topic);
-        let room_before = known.map_or(0, |known| known.record().len() as u64);
-        // A record of data format 1 has no owner. The bytes that the owner adds must not prevent its replacement.
-        let of_owner = publish.user().map_or(0, |user| user.len() as u64 + 3);
-        let grows_too_much = bytes > room_before + of_owner
-            && !self.holdings.bytes(entry.user()).admits(
-                bytes - room_before,
-                limits.retained_bytes_max,
-                version,
-            );
-        let is_one_too_many = known.is_none()
-            && !self
-                .holdings
-                .count(entry.user())
-                .admits(1, limits.retained_max, version);
-        if grows_too_much || is_one_too_many {
+        let entry = Entry::new(position, publish);
+        let outcome = self.check_limits(&entry, publish, limits, headroom, version);
+        if outcome != RetainOutcome::Done && !self.frees(0, publish, version) {
             self.not_kept += 1;
-            return RetainOutcome::Full;
-        }
-        let memory = |it: &Entry| COST.of(1, it.record().len() as u64) + it.topic_bytes(topic);
-        if !headroom.admits(memory(&entry).saturating_sub(known.map_or(0, memory))) {
-            self.not_kept += 1;
-            return RetainOutcome::MemoryFull;
+            return outcome;
         }
         // [MQTT-3.3.1-5], [MQTT-3.3.1-5 v3.1.1], [MQTT-3.3.1-7 v3.1.1]
         self.insert(&publish.message.topic, entry);
@@ -134,12 +104,101 @@ impl RetainedMessages {
         RetainOutcome::Done
     }
 
+    /// Whether the limits allow `entry`, which stores `publish`.
+    fn check_limits(
+        &self,
+        entry: &Entry,
+        publish: &Publish,
+        limits: &PartitionLimits,
+        headroom: Headroom,
+        version: Version,
+    ) -> RetainOutcome {
+        let topic = publish.message.topic.as_str();
+        let bytes = entry.record().len() as u64;
+        let known = self.by_topic.get(topic);
+        let room_before = known.map_or(0, |known| known.record().len() as u64);
+        let mut bytes_max = limits.retained_bytes_max;
+        if version >= Version::RETAINED_AT_LIMITS
+            && known.is_some()
+            && bytes <= room_before + SLIGHT_GROWTH_BYTES
+        {
+            bytes_max = bytes_max.saturating_add(bytes_max / SLIGHT_GROWTH_DIVISOR);
+        }
+        // A record of data format 1 has no owner. The bytes that the owner adds must not prevent its replacement.
+        let of_owner = publish.user().map_or(0, |user| user.len() as u64 + 3);
+        let grows_too_much = bytes > room_before + of_owner
+            && !self
+                .holdings
+                .bytes(entry.user())
+                .admits(bytes - room_before, bytes_max, version);
+        let is_one_too_many = known.is_none()
+            && !self
+                .holdings
+                .count(entry.user())
+                .admits(1, limits.retained_max, version);
+        let memory_before = known.map_or(0, |known| known.memory(topic));
+        if grows_too_much || is_one_too_many {
+            RetainOutcome::Full
+        } else if headroom.admits(entry.memory(topic).saturating_sub(memory_before)) {
+            RetainOutcome::Done
+        } else {
+            RetainOutcome::MemoryFull
+        }
+    }
+
+    /// Whether a publish removes a retained message, or replaces it with one that takes at least
+    /// `bytes` less memory. It is always false before data format 9.
+    pub(super) fn frees(&self, bytes: u64, publish: &Publish, version: Version) -> bool {
+        if version < Version::RETAINED_AT_LIMITS || !publish.head().changes_retained() {
+            return false;
+        }
+        let known = self.by_topic.get(publish.message.topic.as_str());
+        known.and_then(Entry::read).is_some_and(|known| {
+            publish.message.payload.is_empty()
+                || bare_memory(publish) + bytes <= bare_memory(&known.publish)
+        })
+    }
+
+    /// Whether a topic has a retained message, which may have expired.
+    #[must_use]
+    pub fn contains(&self, topic: &TopicName) -> bool {
+        self.by_topic.contains_key(topic.as_str())
+    }
+
+    /// Whether a write at `position` is older than the last one of its topic.
+    pub(super) fn is_outdated(
+        &self,
+        position: Position,
+        publish: &Publish,
+        clearings: &Clearings,
+    ) -> bool {
+        let late = publish.extensions.seen_index;
+        let Some(late) = late.and_then(|_| LastWrite::of(position, publish)) else {
+            return false;
+        };
+        let topic = &publish.message.topic;
+        let last = match self.by_topic.get(topic.as_str()) {
+            // Most writes are decided without decoding the retained message.
+            Some(known) if !may_be_outdated_by(publish, known.position()) => None,
+            Some(known) => known
+                .read()
+                .and_then(|it| LastWrite::of(it.position, &it.publish)),
+            None => clearings.last_write(topic),
+        };
+        last.is_some_and(|last| last.outdates(late, publish))
+    }
+
+    /// Removes the message of a topic, if it has one.
+    pub(super) fn clear(&mut self, topic: &str, changed: &mut Changed) {
+        if self.remove(topic) {
+            changed.insert(key(topic));
+        }
+    }
+
     /// Whether a publish removes a message that is retained now.
     pub(super) fn is_cleared_by(&self, publish: &Publish) -> bool {
         let message = &publish.message;
-        publish.retain
-            && message.payload.is_empty()
-            && self.by_topic.contains_key(message.topic.as_str())
+        publish.retain && message.payload.is_empty() && self.contains(&message.topic)
     }
 
     /// Removes the message of a topic if `owner` published it. Returns whether it did.
@@ -396,6 +455,31 @@ impl RetainedMessages {
 }
 
 impl Entry {
+    fn new(position: Position, publish: &Publish) -> Self {
+        let mut row = BytesMut::new();
+        row.put_u64_le(position.0);
+        let head = PublishHead {
+            // The table of idempotency keys stores it.
+            key: None,
+            condition: None,
+            is_exempt: false,
+            extensions: Extensions {
+                seen_index: None,
+                ..publish.extensions
+            },
+            ..publish.head()
+        };
+        encode_publish(&head, &publish.message, &mut row);
+        Self {
+            expires_ms: publish.expires_ms(),
+            row: row[..].into(),
+        }
+    }
+
+    fn memory(&self, topic: &str) -> u64 {
+        COST.of(1, self.record().len() as u64) + self.topic_bytes(topic)
+    }
+
     fn position(&self) -> Position {
         let position = self
             .row
@@ -441,6 +525,18 @@ impl Entry {
             _ => None,
         }
     }
+}
+
+/// The memory of a retained message without the fields of a fixed size that only some writes have.
+/// Those fields must not keep a message from replacing one of the same size.
+fn bare_memory(publish: &Publish) -> u64 {
+    let bare = Publish {
+        dedup: None,
+        original: None,
+        extensions: Extensions::NONE,
+        ..publish.clone()
+    };
+    Entry::new(Position::START, &bare).memory(publish.message.topic.as_str())
 }
 
 fn key(topic: &str) -> Vec<u8> {

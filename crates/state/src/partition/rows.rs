@@ -40,6 +40,7 @@ impl PartitionState {
             .chain(self.share_groups.keys())
             .chain(self.skipped.keys())
             .chain(self.retained.keys())
+            .chain(self.clearings.keys())
             .chain(self.scheduled.keys())
             .chain(self.expiries.key())
             .chain(self.history.keys())
@@ -80,6 +81,7 @@ impl PartitionState {
             table::SHARE_GROUP => self.share_groups.value(key),
             table::SKIPPED => self.skipped.value(key),
             table::RETAINED => return self.retained.value(key).map(RowValue::Bytes),
+            table::CLEARING => self.clearings.value(key),
             table::SCHEDULED => self.scheduled.value(key),
             table::EXPIRIES => self.expiries.value(),
             table::OUTBOX => self.outbox.value(key),
@@ -142,6 +144,7 @@ impl PartitionState {
             table::SHARE_GROUP => self.share_groups.load(key, value),
             table::SKIPPED => self.skipped.load(key, value),
             table::RETAINED => self.retained.load(value),
+            table::CLEARING => self.clearings.load(key, value),
             table::SCHEDULED => self.scheduled.load(key, value),
             table::EXPIRIES => self.expiries.load(value),
             table::OUTBOX => self.outbox.load(key, value),

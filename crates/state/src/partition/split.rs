@@ -216,6 +216,7 @@ impl Children<'_> {
             received: _,
             fences: _,
             predecessors: _,
+            clearings: _,
             digest: _,
             changed: _,
         } = &parent;

@@ -27,6 +27,7 @@ pub(super) const CONNECTION: u8 = b'L';
 pub(super) const SHARE_GROUP: u8 = b'g';
 pub(super) const SKIPPED: u8 = b'k';
 pub(super) const RETAINED: u8 = b'r';
+pub(super) const CLEARING: u8 = b'y';
 pub(super) const SCHEDULED: u8 = b'D';
 pub(super) const EXPIRIES: u8 = b'X';
 pub(super) const OUTBOX: u8 = b'o';

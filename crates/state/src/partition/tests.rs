@@ -28,6 +28,7 @@ mod refused;
 mod replays;
 mod restore;
 mod retained;
+mod retained_order;
 mod scheduled;
 mod shares;
 mod sinks;

@@ -54,8 +54,12 @@ macro_rules! extensions {
 }
 
 extensions! {
-    /// Orders the writes of a topic's retained message.
+    /// Orders the writes of a topic's retained message. It comes from the hybrid clock of the node
+    /// that accepted the message.
     1 => retained_stamp: u64, RETAINED_STAMPS;
+    /// The index up to which that node had seen the partition's log then. Only a retained QoS 0
+    /// message has it, because no other write may be ignored for its stamp.
+    3 => seen_index: u64, RETAINED_STAMPS;
 }
 
 impl Extensions {

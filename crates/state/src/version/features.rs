@@ -266,4 +266,7 @@ impl Version {
     pub const SCHEDULED_CERTIFICATES: Self = Self(9);
     /// A write of a retained message has a stamp, which orders it among those of its topic.
     pub const RETAINED_STAMPS: Self = Self(9);
+    /// At a limit, a retained write that cannot be refused replaces or removes the old message, and
+    /// a write that frees memory is accepted.
+    pub const RETAINED_AT_LIMITS: Self = Self(9);
 }

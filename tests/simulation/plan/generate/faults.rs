@@ -235,12 +235,16 @@ impl Generator {
     }
 
     /// QoS 0 messages are sure to arrive only without faults.
-    pub(super) fn maybe_add_ordered_queue(&mut self) {
+    pub(super) fn maybe_add_qos0_order(&mut self) {
         let mut steps = self.plan.steps.iter();
         let is_calm = steps.any(|it| matches!(it.1, Step::Fault(Fault::CleanStart, _)));
-        if is_calm && self.one_in(2) {
-            let step = Step::Fault(Fault::OrderedQueue, 0);
-            self.plan.steps.insert(0, (0, step));
+        if is_calm {
+            let fault = if self.one_in(2) {
+                Fault::OrderedQueue
+            } else {
+                Fault::RetainedAnswers
+            };
+            self.plan.steps.insert(0, (0, Step::Fault(fault, 0)));
         }
     }
 

@@ -1,6 +1,7 @@
 //! An observer's MQTT client. Unlike a device, it stays on one node, retries nothing, and leaves no
 //! trace in the record.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
@@ -48,6 +49,24 @@ fn membership(method: &'static str, user: &str, topic: &str) -> Request {
         method,
         format!("users/{user}/memberships/{}", in_path(topic)),
     )
+}
+
+/// The payloads of the retained messages that a new subscriber receives, by topic.
+pub(crate) async fn retained_values(
+    node: usize,
+    filter: &str,
+) -> anyhow::Result<BTreeMap<String, String>> {
+    const QUIET: Duration = Duration::from_secs(3);
+    let mut reader = Canary::connect(node, "latecomer", SUPERUSER).await?;
+    reader.subscribe(filter).await?;
+    let mut values = BTreeMap::new();
+    while let Some(Packet::Publish(message)) = reader.receive(Instant::now() + QUIET).await? {
+        let topic = message.topic.as_ref().map_or("", |it| it.as_str());
+        let payload = str::from_utf8(&message.payload)?;
+        values.insert(topic.to_owned(), payload.to_owned());
+    }
+    reader.disconnect().await;
+    Ok(values)
 }
 
 impl Canary {
@@ -189,6 +208,18 @@ impl Canary {
         qos: QoS,
     ) -> anyhow::Result<()> {
         let publish = self.message(topic, payload, qos);
+        self.send(Packet::Publish(publish)).await
+    }
+
+    /// Publishes a retained message, and waits for no acknowledgement.
+    pub(crate) async fn send_retained(
+        &mut self,
+        topic: &str,
+        payload: &str,
+        qos: QoS,
+    ) -> anyhow::Result<()> {
+        let mut publish = self.message(topic, payload, qos);
+        publish.retain = true;
         self.send(Packet::Publish(publish)).await
     }
 

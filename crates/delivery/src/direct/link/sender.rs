@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use magpie_codec::QoS;
-use magpie_partitions::{DirectOutcome, proto};
+use magpie_partitions::{DirectOutcome, HybridClock, proto};
 use magpie_rpc::Channels;
 use magpie_state::NodeId;
 use magpie_task::Backoff;
@@ -54,6 +54,7 @@ pub(super) struct LinkQueue {
 struct PeerLink {
     node: NodeId,
     channels: Channels,
+    hybrid_clock: HybridClock,
     bytes_max: usize,
     deadline: Duration,
     queue: Mutex<Queue>,
@@ -92,6 +93,7 @@ impl LinkQueue {
     pub(super) fn start(
         node: NodeId,
         channels: Channels,
+        hybrid_clock: HybridClock,
         bytes_max: usize,
         deadline: Duration,
         stop: CancellationToken,
@@ -103,6 +105,7 @@ impl LinkQueue {
         let inner = PeerLink {
             node,
             channels,
+            hybrid_clock,
             bytes_max,
             deadline,
             queue,
@@ -231,7 +234,8 @@ impl LinkQueue {
                 biased;
                 ack = acks.message() => self.acknowledge(ack.ok()??.upto),
                 permit = frames.reserve(), if has_unsent => {
-                    let frame = self.inner.queue.lock().frame(next);
+                    let mut frame = self.inner.queue.lock().frame(next);
+                    frame.retained_stamp = self.inner.hybrid_clock.latest();
                     next = frame.first + u64::from(frame.count);
                     permit.ok()?.send(frame);
                 }
@@ -331,7 +335,7 @@ impl Queue {
             count,
             messages: messages.freeze(),
             may_delay_ack,
-            delayed_upto: 0,
+            ..Default::default()
         }
     }
 }
@@ -354,7 +358,14 @@ mod tests {
     async fn a_burst_is_queued_as_far_as_there_is_room_and_cut_into_frames() {
         let peer = SilentLeader::of(PartitionId(0));
         let (room, stop) = (2 * FRAME_BYTES, CancellationToken::new());
-        let link = LinkQueue::start(NodeId(2), peer.channels, room, Duration::MAX, stop);
+        let link = LinkQueue::start(
+            NodeId(2),
+            peer.channels,
+            HybridClock::default(),
+            room,
+            Duration::MAX,
+            stop,
+        );
         let large = Bytes::from(vec![b'x'; FRAME_BYTES + 1]);
         let messages = vec![
             (QoS::AtLeastOnce, "a".into()),
@@ -383,7 +394,14 @@ mod tests {
     async fn a_flush_waits_for_the_retained_messages_before_it_and_for_no_others() {
         let peer = SilentLeader::of(PartitionId(0));
         let stop = CancellationToken::new();
-        let link = LinkQueue::start(NodeId(2), peer.channels, usize::MAX, Duration::MAX, stop);
+        let link = LinkQueue::start(
+            NodeId(2),
+            peer.channels,
+            HybridClock::default(),
+            usize::MAX,
+            Duration::MAX,
+            stop,
+        );
         let push = |has_retained| {
             let messages = vec![(QoS::AtMostOnce, "a".into())];
             let burst = Burst {
@@ -417,7 +435,14 @@ mod tests {
     async fn an_acknowledgement_may_be_delayed_only_while_nothing_depends_on_it() {
         let peer = SilentLeader::of(PartitionId(0));
         let stop = CancellationToken::new();
-        let link = LinkQueue::start(NodeId(2), peer.channels, usize::MAX, Duration::MAX, stop);
+        let link = LinkQueue::start(
+            NodeId(2),
+            peer.channels,
+            HybridClock::default(),
+            usize::MAX,
+            Duration::MAX,
+            stop,
+        );
         let may_delay_after = |bytes: usize, has_retained| {
             let messages = vec![(QoS::AtMostOnce, vec![0; bytes].into())];
             link.push(

@@ -287,6 +287,23 @@ fn the_quota_counts_every_way_into_history() {
 }
 
 #[test]
+fn a_will_beyond_the_quota_still_replaces_the_retained_message() {
+    let mut replica = Replica::of_version(Version::RETAINED_AT_LIMITS);
+    set_quota(&mut replica, 1000);
+    let status = |bytes| Publish {
+        retain: true,
+        ..from("eve", "chat/1", bytes)
+    };
+    assert!(stores(&mut replica, status(900)));
+    assert!(!stores(&mut replica, status(100)));
+    let will = [Record::Publish(status(200))];
+    let outcome = replica.send(NodeIncarnation::outbox(THERE), &will);
+    assert_eq!(outcome.rejected, [(0, Rejection::HistoryQuota)]);
+    let found = replica.state.retained().matching(&filter("#"), None, 1);
+    assert_eq!(found[0].publish.message.payload.len(), 200);
+}
+
+#[test]
 fn a_quota_starts_empty_and_is_renewed_each_day() {
     let mut replica = Replica::of_version(Version::HISTORY_QUOTA);
     let large = || from("eve", "chat/1", 2000);

@@ -257,6 +257,96 @@ fn a_state_above_its_ceiling_keeps_working_and_recovers() {
     }
 }
 
+fn retained_size(replica: &Replica, of: &'static str) -> Option<usize> {
+    let found = replica.state.retained().matching(&filter(of), None, 1);
+    found.first().map(|it| it.publish.message.payload.len())
+}
+
+/// A replica with the retained messages `status` and `big`, at the ceiling or at the limit on bytes.
+fn full(is_ceiling: bool) -> Replica {
+    let mut replica = Replica::of_version(Version::RETAINED_AT_LIMITS);
+    let records = [retained(HEAVY, "status", 6), retained(HEAVY, "big", 12_000)];
+    replica.send(A1, &records);
+    let state = &replica.state;
+    let mut limits = PartitionLimits::default();
+    if is_ceiling {
+        limits.memory = Some(MemoryShare::equal(state.memory().total()));
+    } else {
+        limits.retained_bytes_max = state.retained().bytes();
+    }
+    replica.apply(&PartitionCommand::SetLimits(limits));
+    replica
+}
+
+#[test]
+fn a_retained_write_that_cannot_be_refused_replaces_or_removes_the_old_message() {
+    let will = (NodeIncarnation::outbox(THERE), QoS::AtLeastOnce);
+    for (stream, qos) in [will, (A1, QoS::AtMostOnce)] {
+        for is_ceiling in [true, false] {
+            let mut replica = full(is_ceiling);
+            let mut write = |bytes| {
+                let publish = Publish {
+                    qos,
+                    retain: true,
+                    ..from(HEAVY, "status", bytes)
+                };
+                assert!(replica.send(stream, &[Record::Publish(publish)]).is_empty());
+                retained_size(&replica, "status")
+            };
+            assert_eq!(write(7), Some(7));
+            assert_eq!(write(1000), None);
+        }
+    }
+}
+
+#[test]
+fn slight_growth_ends_at_half_of_the_reserve_and_a_refusal_keeps_the_old_message() {
+    for is_ceiling in [true, false] {
+        let mut replica = full(is_ceiling);
+        for (bytes, stored) in [(156, 156), (306, 306), (456, 306)] {
+            replica.send(A1, &[retained(HEAVY, "status", bytes)]);
+            assert_eq!(retained_size(&replica, "status"), Some(stored));
+        }
+        replica.send(A1, &[retained(LIGHT, "light", 9)]);
+        assert_eq!(retained_size(&replica, "light"), Some(9));
+    }
+}
+
+#[test]
+fn a_retained_write_that_frees_memory_passes_every_limit() {
+    let mut replica = full(true);
+    replica.send(A1, &[keyed(LIGHT, "1")]);
+    replica.apply(&PartitionCommand::SetLimits(PartitionLimits {
+        memory: Some(MemoryShare::equal(100)),
+        retained_bytes_max: 1,
+        keys_max: 1,
+        ..PartitionLimits::default()
+    }));
+    let mut same_size = Publish {
+        retain: true,
+        ..from(HEAVY, "status", 6)
+    };
+    same_size.extensions.retained_stamp = Some(1);
+    assert!(accepts(&mut replica, Record::Publish(same_size)));
+    assert!(!replica.send(A1, &[retained(HEAVY, "status", 9)]).is_empty());
+
+    let with_key = |bytes| {
+        let mut publish = from(HEAVY, "big", bytes);
+        publish.retain = true;
+        publish.key = Some(PublishKey::new(
+            &publish.client,
+            "2",
+            true,
+            &publish.message,
+        ));
+        Record::Publish(publish)
+    };
+    assert_eq!(replica.send(A1, &[with_key(11_999)]).full, [0]);
+    assert!(accepts(&mut replica, with_key(100)));
+    assert_eq!(retained_size(&replica, "big"), Some(100));
+    assert_eq!(replica.send(A1, &[with_key(100)]).duplicates, [0]);
+}
+
 #[test]
 fn only_a_new_session_is_refused_for_its_memberships() {
     let mut replica = overfull();
