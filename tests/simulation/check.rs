@@ -11,6 +11,7 @@ mod deliveries;
 mod disks;
 mod facts;
 mod history;
+mod losses;
 mod moderation;
 mod order;
 mod owed;
@@ -66,6 +67,7 @@ pub(crate) fn safety(record: &Record) -> Vec<Violation> {
     access::refusals_have_a_cause(record, &mut found);
     access::member_lists_are_current(record, &mut found);
     sessions::are_present(record, &mut found);
+    losses::reports_have_a_cause(record, &mut found);
     sessions::a_minority_answers_nothing(record, &mut found);
     wills::none_is_undue(record, &mut found);
     wills::precede_later_messages(record, &mut found);

@@ -32,6 +32,8 @@ pub(crate) struct Record {
     pub(crate) erasures: Vec<(Erased, Span)>,
     pub(crate) reads: Vec<HistoryRead>,
     pub(crate) pushes: Vec<Push>,
+    /// The devices that a `connected` event with `messages_lost` has named, and when it arrived.
+    pub(crate) loss_events: Vec<(usize, At)>,
     pub(crate) member_pushes: Vec<MemberPush>,
     pub(crate) push_events: Vec<PushEvent>,
     pub(crate) withdrawals: Vec<PushEvent>,
@@ -115,6 +117,8 @@ pub(crate) struct Session {
     pub(crate) replay_ends: Vec<ReplayEnd>,
     /// The queued messages that the API reports as lost, in a plan that [limits](crate::plan::QUEUE_LIMIT) them.
     pub(crate) lost: usize,
+    /// Whether the API has `messages_lost` at the same time.
+    pub(crate) has_loss: bool,
 }
 
 #[derive(Clone)]
@@ -176,6 +180,8 @@ pub(crate) struct Connection {
     /// From CONNECT to a successful CONNACK.
     pub(crate) span: Span,
     pub(crate) session_present: bool,
+    /// Whether CONNACK had `magpie-lost`.
+    pub(crate) reports_loss: bool,
     pub(crate) will: Option<MessageId>,
     pub(crate) ended: At,
     /// `None` if the device did not end it by choice.
@@ -347,6 +353,7 @@ impl Session {
             notices: Vec::new(),
             replay_ends: Vec::new(),
             lost: 0,
+            has_loss: false,
         }
     }
 }
@@ -409,6 +416,7 @@ impl Record {
             erasures: Vec::new(),
             reads: Vec::new(),
             pushes: Vec::new(),
+            loss_events: Vec::new(),
             member_pushes: Vec::new(),
             push_events: Vec::new(),
             withdrawals: Vec::new(),

@@ -391,6 +391,7 @@ fn form(cluster: &Features, settings: &Settings) {
     };
     cluster.sessions.form(
         access,
+        &cluster.queued,
         &cluster.feeds,
         &cluster.subscriptions,
         wills.into_check(),

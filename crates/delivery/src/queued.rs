@@ -3,12 +3,15 @@
 //! `fetch` reads them, and `repair` replaces damaged ones. [`retention`] and [`sweep`] delete those that no session needs, which they
 //! learn from [`undelivered`]. `retention_rules` and
 //! `session_limit` enforce the limits on age and size; `eviction` deletes messages for a limit and counts the loss.
+//! `loss_flags` flags the sessions before an eviction, and `deliverable` finds out whether dropped messages are a loss at all.
 //! `claims` and `holdings` determine whose messages a partition's size limits take.
 
 mod claims;
+mod deliverable;
 mod eviction;
 pub(crate) mod fetch;
 mod holdings;
+mod loss_flags;
 pub(crate) mod repair;
 pub mod retention;
 mod retention_rules;

@@ -25,6 +25,7 @@ use magpie_state::{
 use tokio::sync::mpsc;
 
 use crate::direct::forwarder::Forwarder;
+use crate::queued::Queued;
 use crate::subscriptions::Subscriptions;
 use crate::tail::Feeds;
 use outbox::{OutboxParts, OutboxPause, OutboxProgress, WillCheck};
@@ -84,6 +85,7 @@ impl Sessions {
     pub fn form(
         &self,
         access: &Access,
+        queued: &Queued,
         feeds: &Feeds,
         subscriptions: &Subscriptions,
         will_check: WillCheck,
@@ -100,6 +102,7 @@ impl Sessions {
                 self.partitions.clone(),
                 self.control.clone(),
                 access.clone(),
+                queued.clone(),
             ),
             denied::lead,
         );

@@ -359,6 +359,7 @@ impl World {
             cursors: progress.cursors,
             inflight: progress.inflight,
             lost: 0,
+            has_loss: false,
             replays: self.replays.clone(),
             owner: None,
         }

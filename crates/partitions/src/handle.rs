@@ -17,6 +17,7 @@ use crate::interface::status::fatal_switch::FatalSwitch;
 use crate::leaders::Leaders;
 use crate::query::{Batches, LargeReads, Query, QueryContext, ReadContext, RetryPause};
 use crate::read_index::{self, ReadIndexes};
+use crate::replica_task::Partition;
 use crate::stream::Stream;
 use crate::{Config, Error};
 
@@ -211,5 +212,14 @@ impl Partitions {
         let asked = self.read_indexes(partition).ask();
         let index = timeout(self.config.for_call(FRESH_WITHIN), asked).await;
         index.ok().flatten().unwrap_or_default()
+    }
+
+    /// The local replica, once it has applied what was committed before this call. A lagging one
+    /// has stale data, instead of failing.
+    pub async fn fresh_replica(&self, partition: PartitionId) -> Option<Partition> {
+        let group = self.groups.knowing(partition, &self.leaders)?;
+        let applied = group.wait_applied(self.index_now(partition).await);
+        let _ = timeout(self.config.for_call(FRESH_WITHIN), applied).await;
+        Some(group)
     }
 }

@@ -1,6 +1,6 @@
 //! The steps of a restore, and what each leaves behind when it fails.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -82,6 +82,8 @@ struct Loaded {
     states: Vec<PartitionState>,
     erased: Vec<Erased>,
     lost_messages: usize,
+    /// The partitions that lack queued messages, each with the position of the newest.
+    incomplete: Vec<(PartitionId, Position)>,
     later_erasures: usize,
     /// The cluster from whose backup one of them awaited history.
     awaited: Option<ClusterId>,
@@ -272,6 +274,7 @@ impl Loader {
             mut states,
             erased,
             lost_messages,
+            incomplete,
             later_erasures,
             awaited,
         } = self.load_partitions(&mut new_groups)?;
@@ -285,6 +288,9 @@ impl Loader {
             // No client was served after an import, so its history ends without a gap.
             resume_sessions: resume_sessions || self.plan.is_import,
         };
+        for (partition, upto) in incomplete {
+            partition::Restore::flag_losses(&mut states, partition, upto);
+        }
         restore.apply(&mut states);
         if states.iter().any(|it| it.memberships().count() > 0) {
             // The control group's source may be older than the first membership.
@@ -376,11 +382,17 @@ impl Loader {
                     let (state, lost) =
                         load_replica(&replica, &self.directories, backup.as_mut(), message)?;
                     replica.add_erasures(&state, &mut known)?;
-                    loaded.lost_messages += lost;
+                    loaded.lost_messages += lost.len();
+                    loaded
+                        .incomplete
+                        .extend(lost.last().map(|it| (parent, *it)));
                     state
                 }
                 (Some(None), Some(backup)) => backup.partition(*group, message)?,
-                _ => PartitionState::default(),
+                _ => {
+                    loaded.incomplete.push((parent, Position(u64::MAX)));
+                    PartitionState::default()
+                }
             };
             for child in self.split.children(parent) {
                 new[usize::from(child.0)].write_batch()?;
@@ -413,13 +425,13 @@ impl Loader {
     }
 }
 
-/// Loads a partition from a directory, and takes its damaged messages from the other sources. Also returns how many none of them has.
+/// Loads a partition from a directory, and takes its damaged messages from the other sources. Also returns those that none of them has.
 fn load_replica(
     replica: &Replica<'_>,
     directories: &[Directory],
     backup: Option<&mut BackupFile>,
     message: &mut dyn FnMut(StoredRow) -> Result<(), Error>,
-) -> Result<(PartitionState, usize), Error> {
+) -> Result<(PartitionState, BTreeSet<Position>), Error> {
     let (state, mut damaged) = replica.partition(message)?;
     for other in directories
         .iter()
@@ -438,7 +450,7 @@ fn load_replica(
         let mut copy = |row| damaged.take(row, |_| true).map_or(Ok(()), &mut *message);
         backup.partition(replica.group, &mut copy)?;
     }
-    Ok((state, damaged.positions.len()))
+    Ok((state, damaged.positions))
 }
 
 /// The replica that a choice names; `None` if it names the backup.

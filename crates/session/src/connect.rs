@@ -5,7 +5,7 @@ use std::num::{NonZeroU16, NonZeroU32};
 use std::sync::Arc;
 use std::time::Instant;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use magpie_codec::{
     ClusterMark, ConnAck, ConnAckProperties, Connect, ConnectProperties, Packet, ProtocolVersion,
     ReasonCode, SenderProperty, Text,
@@ -35,6 +35,8 @@ const WANT_LIVE: &str = "live";
 const WANT_BRIDGE: &str = "bridge";
 /// The user property of CONNACK with that name.
 const CLUSTER: &str = "magpie-cluster";
+/// The user property of CONNACK that reports lost queued messages.
+const LOST: &str = "magpie-lost";
 
 /// The inflight window for an MQTT 3 bridge. Mosquitto drops QoS 1 and 2 messages beyond its `max_inflight_messages`, 20 by default, and MQTT 3 has no
 /// Receive Maximum to announce that limit.
@@ -63,6 +65,8 @@ pub(crate) struct Connecting {
     last_data: Option<Bytes>,
     /// The session was restored from a backup, so CONNACK does not report it.
     pub(crate) is_restored: bool,
+    /// CONNACK reports that the session has lost queued messages.
+    reports_loss: bool,
     /// The cluster's name, for a bridge.
     cluster: Option<Text>,
     /// Subscriptions to create before CONNACK is sent.
@@ -129,6 +133,7 @@ impl Connecting {
             exchange,
             last_data: None,
             is_restored: false,
+            reports_loss: false,
             cluster: None,
             first: Vec::new(),
         };
@@ -170,6 +175,20 @@ impl Connecting {
             self.cluster = Text::try_from(cluster()).ok();
         }
         self.cluster.is_some()
+    }
+
+    /// Adds the report of a loss to CONNACK if that can carry it, and returns whether it did.
+    pub(crate) fn report_loss(&mut self, limits: &Limits) -> bool {
+        let version = self.terms.version;
+        self.reports_loss = version.has_properties();
+        if let Some(max) = self.terms.packet_bytes_max {
+            // Given the limit, the encoder would silently omit the user properties.
+            let (connack, mut encoded) = (self.connack(true, limits), BytesMut::new());
+            self.reports_loss &= magpie_codec::encode(version, &connack, None, &mut encoded)
+                .is_ok()
+                && encoded.len() <= max.get() as usize;
+        }
+        self.reports_loss
     }
 
     pub(crate) fn begin_with(&mut self, first: Vec<SubscriptionChange>) {
@@ -382,6 +401,10 @@ impl Connecting {
                 self.cluster
                     .clone()
                     .map(|it| (Text::from_static(CLUSTER), it)),
+            )
+            .chain(
+                self.reports_loss
+                    .then(|| (Text::from_static(LOST), Text::from_static("true"))),
             )
             .collect(),
             ..ConnAckProperties::default()

@@ -34,6 +34,7 @@ mod kept;
 mod keys;
 mod known_erasures;
 mod limits;
+mod loss_flags;
 mod memory;
 mod memory_share;
 mod outbox;
@@ -380,6 +381,8 @@ impl StateMachine for PartitionState {
                 self.outbox
                     .report_lost(lost, self.limits.outbox_bytes_max, changed);
             }
+            PartitionCommand::FlagLoss { topics } => self.flag_loss(topics),
+            PartitionCommand::FlagReaders { targets, upto } => self.flag_readers(&targets, upto),
             PartitionCommand::ForgetKept { positions } => self.kept.forget(&positions, changed),
             PartitionCommand::ReleaseErasures { upto } => {
                 self.erasures

@@ -30,7 +30,7 @@ pub use encoded::EncodedRecords;
 pub use erasure::{Erasure, Erasures};
 pub use extensions::Extensions;
 pub use key::PublishKey;
-pub use lost::LostTopic;
+pub use lost::{LossRecord, LostTopic};
 pub use progress::{Binding, Cursor, Inflight, Laggard, NOWHERE, SessionProgress, Stage};
 pub use publish::{Condition, Dedup, Publish, PublishHead, encode_publish, published_ms};
 pub(crate) use publish::{is_publish, stamp};
@@ -236,6 +236,8 @@ pub enum Record {
         /// The evicted messages, one entry per topic.
         topics: Vec<LostTopic>,
     },
+    /// Sets or clears the flag that reports lost queued messages to a session's client.
+    Loss(Box<LossRecord>),
     /// Makes a session forget the Packet Identifiers of shared QoS 2 deliveries that their groups have recorded as done.
     SettleShare {
         /// The Client Identifier of the session.

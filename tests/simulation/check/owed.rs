@@ -1,8 +1,8 @@
-//! The messages that a session must receive, unless it gets a notice of a gap or counts them as lost.
+//! The messages that a session must receive, unless it gets a notice of a gap or counts and reports them as lost.
 
 use std::collections::BTreeMap;
 
-use super::Found;
+use super::{Found, losses};
 use crate::plan::{GROUPS, Right, Rule};
 use crate::record::{At, Kind, Message, MessageId, Record, Session, Source, Span, Subscription};
 use crate::story::count;
@@ -34,7 +34,11 @@ pub(super) fn are_delivered(record: &Record, session: &Session, found: &mut Foun
             .map(|(id, filter)| (id, filter.into()))
             .collect()
     };
-    let uncounted = missing(in_queue).into_iter().skip(session.lost);
+    let in_queue = missing(in_queue);
+    for id in in_queue.keys().take(session.lost) {
+        losses::is_reported(record, session, *id, found);
+    }
+    let uncounted = in_queue.into_iter().skip(session.lost);
     for (id, filter) in uncounted.chain(missing(in_history)) {
         let detail = format_args!("device{} lacks {id}, for {filter}", session.device);
         found.add(

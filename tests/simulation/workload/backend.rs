@@ -175,7 +175,10 @@ pub(crate) async fn read_losses(world: &World) {
         let current = sessions
             .iter_mut()
             .find(|it| it.device == device && it.ended == At::NEVER);
-        current.into_iter().for_each(|it| it.lost = lost as usize);
+        if let Some(current) = current {
+            current.lost = lost as usize;
+            current.has_loss = session["messages_lost"] == true;
+        }
     }
 }
 

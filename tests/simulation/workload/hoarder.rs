@@ -71,12 +71,21 @@ async fn hoard(world: &World, node: usize) -> anyhow::Result<()> {
         bystander.expect_message(&payload(number)).await?;
     }
     ensure!(
-        lost("bystander").await == 0,
-        "the bystander's session counts a loss"
+        lost("bystander").await == 0 && !bystander.has_loss,
+        "the bystander's session reports a loss"
     );
     bystander.disconnect().await;
 
     drop(connected);
+    for name in &names {
+        let has_lost = lost(name).await != 0;
+        let session = Canary::resume(node, name, "hoarder").await?;
+        ensure!(
+            session.has_loss || !has_lost,
+            "{name} gets no report of its loss"
+        );
+        session.disconnect().await;
+    }
     for name in names
         .iter()
         .map(String::as_str)

@@ -19,6 +19,7 @@ use magpie_codec::{
 };
 
 use super::token;
+use super::wire::reports_loss;
 use crate::plan::{Action, Leave, Profile, Right, WILLS};
 use crate::record::{At, Connection, Message, MessageId, Record, Session, Source, Span, withheld};
 use crate::story::{count, tell};
@@ -129,6 +130,7 @@ impl ClientSession {
             clean_start,
             span: Span::begin(),
             session_present: false,
+            reports_loss: false,
             will,
             ended: At::NEVER,
             left: None,
@@ -209,6 +211,11 @@ impl ClientSession {
         let connection = &mut record.connections[self.connection];
         connection.span.end();
         connection.session_present = is_present;
+        connection.reports_loss = reports_loss(connack);
+        if connection.reports_loss {
+            tell(&self.name, "learns of lost messages");
+            count("loss: a CONNACK reports it");
+        }
         if !continues {
             self.received.clear();
             self.unacknowledged.retain(|(_, message)| message.is_some());

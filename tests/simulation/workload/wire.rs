@@ -2,7 +2,7 @@
 
 use anyhow::bail;
 use bytes::BytesMut;
-use magpie_codec::{Decoder, Disconnect, Limits, Packet, ProtocolVersion, encode};
+use magpie_codec::{ConnAck, Decoder, Disconnect, Limits, Packet, ProtocolVersion, encode};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use turmoil::net::TcpStream;
 
@@ -67,4 +67,10 @@ impl Wire {
             self.receive().await?;
         }
     }
+}
+
+/// Whether a CONNACK reports lost queued messages.
+pub(crate) fn reports_loss(connack: &ConnAck) -> bool {
+    let mut properties = connack.properties.iter().flat_map(|it| &it.user_properties);
+    properties.any(|it| it.0.as_str() == "magpie-lost")
 }

@@ -105,6 +105,10 @@ pub struct SessionDetails {
     pub waiting_complete: bool,
     /// Messages that limits have dropped from the queue since the session began.
     pub lost_messages: u64,
+    /// Whether the session has lost queued messages, and its client is not known to have learned of
+    /// that. The next CONNACK then has `magpie-lost`.
+    #[serde(default)]
+    pub messages_lost: bool,
 }
 
 /// The delivery progress of a session in one partition.
@@ -262,6 +266,7 @@ impl SessionDetails {
             waiting_bytes: waiting.bytes,
             waiting_complete: waiting.is_complete,
             lost_messages: session.lost,
+            messages_lost: session.has_loss,
         })
     }
 }

@@ -139,5 +139,6 @@ function stored(session) {
     ['Queued', `${session.waiting_complete ? '' : 'more than '}${some(session.waiting_messages, 'message')}, ${bytes(session.waiting_bytes)}${besideShared(session)}`],
     ['In flight', some(session.inflight.length, 'message')],
     ['Dropped by limits', some(session.lost_messages, 'message')],
+    session.messages_lost && ['Messages lost', 'Yes, and the next connection reports it'],
   ]);
 }

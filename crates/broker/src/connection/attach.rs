@@ -26,7 +26,7 @@ use crate::operator::shedding::Intake;
 use crate::publish::Publisher;
 use crate::publish::check::{objection_to_will, refusal_of_will};
 use crate::sessions::attach;
-use crate::sessions::persistent::PersistentSession;
+use crate::sessions::persistent::{LossReport, PersistentSession};
 use crate::{clock, subscribe, task};
 
 /// The cache of subscriber lookups is small, because a client publishes to few topics at a time.
@@ -230,6 +230,16 @@ impl Driver {
         }
         if self.node.cluster.allows(Version::SENDERS) {
             self.session.offer_senders();
+        }
+        let stored = outcome.attached.session.as_ref();
+        if stored.is_some_and(|it| it.has_loss)
+            && let Some(persistent) = &mut self.persistent
+        {
+            persistent.loss_report = Some(if self.session.report_loss() {
+                LossReport::Connack
+            } else {
+                LossReport::Event
+            });
         }
         self.session.begin_with(self.first_subscriptions());
         let answer = Answer::Attached {

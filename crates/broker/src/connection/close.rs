@@ -131,7 +131,8 @@ impl Driver {
                 (suspensions.is_empty(), handle.client(), handle.epoch())
             {
                 // If the commit fails, the next connection checks the subscriptions itself.
-                let committing = suspensions.commit(&node.cluster, client, epoch);
+                let cursors = last.as_ref().map_or(&[][..], |it| &it.cursors);
+                let committing = suspensions.commit(&node.cluster, client, epoch, cursors);
                 let _ = tokio::time::timeout(CLOSE_TIMEOUT, committing).await;
             }
             leave(&node.sessions, &handle, end, last, closed).await;

@@ -173,6 +173,9 @@ impl Driver {
             Output::Delivered { token, outcome } => {
                 match outcome {
                     Outcome::Acknowledged | Outcome::Refused(_) => {
+                        if let Some(persistent) = &mut self.persistent {
+                            persistent.handle_acknowledgement(&self.node.cluster);
+                        }
                         self.ack_window.handle_acknowledged(now)
                     }
                     // It never crossed the link.

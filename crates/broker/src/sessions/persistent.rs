@@ -1,4 +1,4 @@
-//! Commits a persistent session's QoS 2 state and its Session Expiry Interval.
+//! Commits a persistent session's QoS 2 state, its Session Expiry Interval, and that a loss was reported.
 //!
 //! The state consists of the packet ids of outbound QoS 2 deliveries, and the releases of inbound ones. The session decides what must be stored
 //! before PUBLISH, PUBREL or PUBCOMP is sent; the results return through the mailbox. Cursors are reported by `delivery::progress` instead.
@@ -9,7 +9,7 @@ use futures::future::try_join_all;
 use magpie_cluster::{Cluster, Error, Submitted};
 use magpie_codec::PacketId;
 use magpie_session::{Answer, Eviction, Session, Ticket};
-use magpie_state::{Binding, ClientId, Epoch, NOWHERE, PartitionId, Position, Record};
+use magpie_state::{Binding, ClientId, Epoch, LossRecord, NOWHERE, PartitionId, Position, Record};
 use magpie_task::Backoff;
 
 use crate::handle::Handle;
@@ -27,10 +27,21 @@ pub(crate) struct PersistentSession {
     pub(crate) qos2: PendingQos2,
     /// The Session Expiry Interval of the CONNECT, while the stored one is longer or the session is marked as restored.
     pub(crate) lower_expiry_s: Option<u32>,
+    /// How this connection reports the session's lost queued messages, until that is confirmed.
+    pub(crate) loss_report: Option<LossReport>,
     /// The number of pending commits of where memberships' subscriptions began. Deliveries wait for them.
     pub(crate) unstored_starts: u32,
     /// The packet id that was last stored in each slot; see [`direct_binding`](Self::direct_binding).
     direct_slots: Vec<PacketId>,
+}
+
+/// The way in which a connection reports lost queued messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LossReport {
+    /// CONNACK has `magpie-lost`. It may not arrive, so the client must answer a later packet.
+    Connack,
+    /// CONNACK cannot carry the report, so only the `connected` event does.
+    Event,
 }
 
 /// QoS 2 state to commit at the end of the burst, with the tickets that wait for it.
@@ -62,6 +73,7 @@ impl PersistentSession {
             incarnation,
             qos2: PendingQos2::default(),
             lower_expiry_s: None,
+            loss_report: None,
             unstored_starts: 0,
             direct_slots: Vec::new(),
         }
@@ -92,15 +104,39 @@ impl PersistentSession {
     /// The CONNECT is accepted, so its Session Expiry Interval now applies. The commit is retried: if this node fails, no detach sets it,
     /// and the session would keep the longer interval, which may be unlimited.
     pub(crate) fn accept(&mut self, cluster: &Cluster) {
-        let Some(session_expiry_s) = self.lower_expiry_s.take() else {
-            return;
-        };
-        let (cluster, client) = (cluster.clone(), self.client.clone());
-        let record = Record::SetExpiry {
-            client: client.clone(),
+        if let Some(session_expiry_s) = self.lower_expiry_s.take() {
+            let record = Record::SetExpiry {
+                client: self.client.clone(),
+                epoch: self.epoch,
+                session_expiry_s,
+            };
+            self.commit_in_background(cluster, record);
+        }
+        if self.loss_report == Some(LossReport::Event) {
+            self.confirm_loss(cluster);
+        }
+    }
+
+    /// The client has acknowledged a delivery, so it has read the CONNACK before it.
+    #[inline]
+    pub(crate) fn handle_acknowledgement(&mut self, cluster: &Cluster) {
+        if self.loss_report.is_some() {
+            self.confirm_loss(cluster);
+        }
+    }
+
+    #[cold]
+    fn confirm_loss(&mut self, cluster: &Cluster) {
+        let record = LossRecord::Confirm {
+            client: self.client.clone(),
             epoch: self.epoch,
-            session_expiry_s,
+            needs_event: self.loss_report.take() == Some(LossReport::Event),
         };
+        self.commit_in_background(cluster, record.into());
+    }
+
+    fn commit_in_background(&self, cluster: &Cluster, record: Record) {
+        let (cluster, client) = (cluster.clone(), self.client.clone());
         task::spawn(async move {
             while let Err(Error::NotProposed(_) | Error::Unknown(_)) =
                 cluster.sessions.commit(&client, record.clone()).await

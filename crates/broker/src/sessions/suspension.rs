@@ -15,8 +15,8 @@ use magpie_codec::{SubscriptionOptions, TopicFilter};
 use magpie_session::Session;
 use magpie_state::partition::StoredSession;
 use magpie_state::{
-    Basis, ClientId, Epoch, PartitionId, Position, Record, ShareSession, StoredSubscription,
-    Version,
+    Basis, ClientId, Cursor, Epoch, LossRecord, PartitionId, Position, Record, ShareSession,
+    StoredSubscription, Version,
 };
 
 use crate::auth::access::Access;
@@ -34,6 +34,8 @@ const COUNTED_WITHIN: Duration = Duration::from_secs(1);
 /// The changes that a closing connection must commit before it detaches.
 #[derive(Debug, Default)]
 pub(crate) struct SuspensionChanges {
+    /// Whether the client has lost a permission while it was connected, and so may lose messages.
+    lost_permission: bool,
     /// Subscriptions to suspend.
     suspended: Vec<StoredSubscription>,
     /// Suspended subscriptions to reactivate.
@@ -70,6 +72,14 @@ pub(crate) async fn on_resume(
         .extract_if(.., |it| !may_subscribe(it));
     let mut denied: Vec<_> = denied.collect();
     let lost = count_queued(&sessions.cluster, session, &denied).await;
+    if lost != Some(0) && sessions.cluster.allows(Version::LOSS_FLAGS) {
+        let record = LossRecord::Resuming {
+            client: client.clone(),
+            epoch,
+        };
+        commit(&sessions.cluster, client, record.into()).await?;
+        session.has_loss = true;
+    }
     let all = &mut session.subscriptions;
     if let Some(first) = denied.first() {
         let why = "no rule allows a stored subscription any more";
@@ -109,7 +119,7 @@ pub(crate) async fn on_resume(
     }
     changed.extend(denied.iter_mut().filter_map(suspend));
     commit_all(&sessions.cluster, client, epoch, changed).await?;
-    if lost > 0 {
+    if let Some(lost @ 1..) = lost {
         metrics::counter!("magpie_session_messages_denied_total").increment(lost);
         let record = Record::CountLost {
             client: client.clone(),
@@ -121,15 +131,15 @@ pub(crate) async fn on_resume(
     Ok((denied, ended))
 }
 
-/// Counts the messages that are queued for the `denied` subscriptions of a session. Returns 0 if they cannot be read or the count cannot be
-/// stored, which must not keep the client from connecting.
+/// Counts the messages that are queued for the `denied` subscriptions of a session. Returns `None` if they cannot be read,
+/// which must not keep the client from connecting.
 async fn count_queued(
     cluster: &Cluster,
     session: &StoredSession,
     denied: &[StoredSubscription],
-) -> u64 {
+) -> Option<u64> {
     if denied.is_empty() || !cluster.allows(Version::LOSS_COUNTS) {
-        return 0;
+        return Some(0);
     }
     let given_up = StoredSession {
         subscriptions: denied.to_vec(),
@@ -137,10 +147,7 @@ async fn count_queued(
     };
     let within = COUNTED_WITHIN + cluster.members.idle_commit_time();
     let counted = tokio::time::timeout(within, cluster.inspector.waiting(&given_up)).await;
-    counted
-        .ok()
-        .and_then(Result::ok)
-        .map_or(0, |it| it.messages)
+    Some(counted.ok()?.ok()?.messages)
 }
 
 /// Determines the changes for a closing connection. Subscriptions that it has started are
@@ -173,6 +180,7 @@ pub(crate) fn on_close(
         }
     }
     SuspensionChanges {
+        lost_permission,
         suspended,
         to_reactivate,
     }
@@ -219,15 +227,45 @@ impl SuspensionChanges {
     }
 
     /// Commits the changes. Call it before the detach, while `epoch` is still valid.
+    /// `cursors` are the connection's final progress.
     pub(crate) async fn commit(
         mut self,
         cluster: &Cluster,
         client: &ClientId,
         epoch: Epoch,
+        cursors: &[Cursor],
     ) -> Result<(), Error> {
+        if self.lost_permission && !self.suspended.is_empty() && cluster.allows(Version::LOSS_FLAGS)
+        {
+            let flagging = flag_loss(cluster, client, epoch, cursors, &self.suspended);
+            Box::pin(flagging).await?;
+        }
         commit_all(cluster, client, epoch, self.suspended).await?;
         let reactivated = reactivate(cluster, &mut self.to_reactivate).await?;
         commit_all(cluster, client, epoch, reactivated).await
+    }
+}
+
+/// Flags the session of a closing connection if messages are queued for the subscriptions that it
+/// is about to suspend.
+async fn flag_loss(
+    cluster: &Cluster,
+    client: &ClientId,
+    epoch: Epoch,
+    cursors: &[Cursor],
+    suspended: &[StoredSubscription],
+) -> Result<(), Error> {
+    let stored = cluster.inspector.session(client).await?;
+    let is_own = |it: &StoredSession| it.attached.is_some_and(|(of, _)| of == epoch);
+    let Some(mut session) = stored.map(|it| *it).filter(is_own) else {
+        return Ok(());
+    };
+    // The stored cursors lag, and would make the last deliveries look lost.
+    session.merge_cursors(cursors);
+    let queued = &cluster.queued;
+    match queued.loss_by_suspension(client, session, suspended).await {
+        Some(record) => commit(cluster, client, record).await,
+        None => Ok(()),
     }
 }
 

@@ -11,6 +11,7 @@ mod conformance;
 mod history;
 mod idle;
 mod limits;
+mod lost_messages;
 mod memberships;
 mod memory;
 mod node;

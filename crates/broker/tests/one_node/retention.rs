@@ -14,7 +14,7 @@ const QOS1: QoS = QoS::AtLeastOnce;
 const RARE: &str = "weather";
 
 /// What waits is out of the log soon.
-fn hasty(cluster: &mut magpie_cluster::Config) {
+pub(crate) fn hasty(cluster: &mut magpie_cluster::Config) {
     cluster.settings.get_mut().log_retain = Duration::from_millis(800);
     cluster.settings.get_mut().log_retain_bytes.0 = 64 << 20;
     cluster.partitions = 2;
@@ -26,7 +26,7 @@ fn of_1_kib(number: usize) -> String {
 
 impl TestNode {
     /// Begins a session that subscribes and goes away.
-    async fn put_to_sleep(&self, id: &str, filters: &[&str]) {
+    pub(crate) async fn put_to_sleep(&self, id: &str, filters: &[&str]) {
         let mut client = TestClient::begin(self.address, id).await;
         for filter in filters {
             client.subscribe(filter, QOS1).await;
@@ -42,7 +42,7 @@ impl TestNode {
     }
 
     /// Waits until limits have taken so many messages from a session.
-    async fn lost_at_least(&self, id: &str, messages: u64) -> u64 {
+    pub(crate) async fn lost_at_least(&self, id: &str, messages: u64) -> u64 {
         for _ in 0..100 {
             let lost = self.lost(id).await;
             if lost >= messages {

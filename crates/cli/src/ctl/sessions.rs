@@ -106,6 +106,9 @@ fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<()> {
         &last_seen(session.last_seen_ms),
     ]);
     println!("{table}");
+    if session.messages_lost {
+        println!("This session has lost queued messages. Its next connection reports that.\n");
+    }
     let mut table = Table::new(&["FILTER", "QOS", "ID", "STATE"]);
     for it in &session.subscriptions {
         table.row([&it.filter, &it.qos, &or_dash(it.id), &state(it.resting)]);

@@ -180,7 +180,10 @@ fn a_queued_message_without_an_intact_copy_is_counted_as_lost() {
     assert!(restore("partial", "--from-data-dir copy").contains(warning));
     assert!(!restore("whole", "whole.backup --from-data-dir copy").contains(warning));
 
+    let has_loss = |node: &Node| node.ctl("sessions show phone")["messages_lost"] == true;
+    assert!(has_loss(&start("partial")));
     let node = start("whole");
+    assert!(!has_loss(&node));
     assert_eq!(phone(&node, "-C 4 -W 60"), "first\nsecond\nthird\nfourth\n");
     drop(node);
     let node = start("copy");
@@ -262,6 +265,10 @@ fn missing_files_are_awaited_until_the_operator_gives_them_up() {
     let node = start("lost");
     assert_eq!(node.run("ctl give-up-files").0, 1);
     assert_eq!(node.ctl("give-up-files --yes")["partitions"][0], 0);
+    until("the session reports the loss", || {
+        node.prints("ctl sessions show phone")
+            .contains("has lost queued messages")
+    });
     assert_eq!(phone(&node), "second\n");
     await_alarm(&node, "1 queued messages were lost");
     await_alarm(&node, "1 ranges of history were lost");

@@ -12,8 +12,7 @@ use magpie_delivery::sessions::Sessions;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_partitions::query::{partition_id, replica};
-use magpie_partitions::replica_task::Partition;
-use magpie_partitions::{FRESH_WITHIN, Partitions, proto};
+use magpie_partitions::{Partitions, proto};
 use magpie_rpc::MESSAGE_BYTES_MAX;
 use magpie_state::partition::{PartitionState, SessionSummary, StoredSession};
 use magpie_state::{
@@ -85,17 +84,6 @@ impl Inspector {
         })
     }
 
-    /// The local replica, once it has applied what was committed before this call. A lagging one has stale data, instead of failing.
-    async fn fresh_replica(&self, partition: PartitionId) -> Option<Partition> {
-        let Partitions {
-            groups, leaders, ..
-        } = &self.partitions;
-        let group = groups.knowing(partition, leaders)?;
-        let applied = group.wait_applied(self.partitions.index_now(partition).await);
-        let _ = tokio::time::timeout(self.partitions.config.for_call(FRESH_WITHIN), applied).await;
-        Some(group)
-    }
-
     async fn sessions_of(
         &self,
         partition: PartitionId,
@@ -103,7 +91,7 @@ impl Inspector {
         limit: usize,
     ) -> Result<Vec<SessionSummary>, Error> {
         let leaders = &self.partitions.leaders;
-        if let Some(group) = self.fresh_replica(partition).await {
+        if let Some(group) = self.partitions.fresh_replica(partition).await {
             return Ok(
                 group.with_state(|state: &PartitionState| state.sessions().after(after, limit))
             );
@@ -160,7 +148,10 @@ impl Inspector {
             let queueing = session.queueing();
             let partitions = queueing.flat_map(|it| self.partitions.of_filter(&it.filter));
             let partitions = BTreeSet::from_iter(partitions);
-            futures::future::join_all(partitions.iter().map(|it| self.fresh_replica(*it))).await;
+            let fresh = partitions
+                .iter()
+                .map(|it| self.partitions.fresh_replica(*it));
+            futures::future::join_all(fresh).await;
             let mut expired = WaitingMessages::default();
             for partition in partitions {
                 self.count_waiting(session, partition, &mut waiting, &mut expired)

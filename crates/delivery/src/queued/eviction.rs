@@ -3,6 +3,8 @@
 //! The partition leader reports losses to the sessions' partitions through the outbox, per topic. For each topic, every replica scans all
 //! matching subscriptions, so one command reports only a few topics. The command that removes the messages reports the first topics;
 //! further commands, which remove nothing, report the rest. The callers choose which messages to drop.
+//!
+//! These counts are estimates. The flag that clients rely on is set beforehand, by `loss_flags`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,7 +64,8 @@ pub(super) struct Eviction {
 }
 
 impl Eviction {
-    /// Removes the messages of `lost`. `removal` builds the command from the topics that it is to report. `log` gets the number of messages.
+    /// Removes the messages of `lost`, whose sessions the caller has [flagged](Self::flag_sessions).
+    /// `removal` builds the command from the topics that it is to report. `log` gets the number of messages.
     /// Returns `None` if the command may not have committed.
     pub(super) async fn remove(
         &self,
@@ -111,9 +114,18 @@ impl Eviction {
     }
 
     fn has_room_for(&self, step: &[LostTopic]) -> bool {
-        let bytes = step.iter().map(bytes_of).sum::<usize>() as u64 * u64::from(self.partitions);
-        let taken = self.group.with_state(|it| it.outbox().bytes());
-        taken + bytes <= self.config.settings.get().outbox_bytes_max.as_u64() / OUTBOX_PART
+        self.outbox_bytes_of(step) <= self.outbox_space()
+    }
+
+    /// The bytes that a report takes in the outbox, with its copies for all partitions.
+    pub(super) fn outbox_bytes_of(&self, step: &[LostTopic]) -> u64 {
+        step.iter().map(bytes_of).sum::<usize>() as u64 * u64::from(self.partitions)
+    }
+
+    /// The bytes that further reports may take in the outbox.
+    pub(super) fn outbox_space(&self) -> u64 {
+        let bytes_max = self.config.settings.get().outbox_bytes_max.as_u64() / OUTBOX_PART;
+        bytes_max.saturating_sub(self.group.with_state(|it| it.outbox().bytes()))
     }
 }
 
@@ -141,7 +153,7 @@ pub(super) fn by_topic(lost: &Waiting) -> Vec<LostTopic> {
 }
 
 /// Splits the topics into batches, one per command.
-fn steps_to_tell(topics: Vec<LostTopic>) -> impl Iterator<Item = Vec<LostTopic>> {
+pub(super) fn steps_to_tell(topics: Vec<LostTopic>) -> impl Iterator<Item = Vec<LostTopic>> {
     let mut topics = topics.into_iter();
     std::iter::from_fn(move || {
         let (mut step, mut bytes) = (Vec::new(), 0);

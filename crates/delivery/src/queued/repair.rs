@@ -148,6 +148,7 @@ impl Retention {
             config: self.partitions.config.clone(),
             began: Instant::now(),
         };
+        evictor.flag_sessions(by_topic(&lost)).await?;
         let removal = |lost| PartitionCommand::Evict { positions, lost };
         let log = move |lost| tracing::error!(target: LOG, %partition, lost, "queued messages are lost: no replica has an intact copy");
         evictor

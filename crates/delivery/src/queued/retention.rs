@@ -31,6 +31,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::eviction::{self, Eviction, Limit, by_topic};
+use super::loss_flags::FlaggedReaders;
 use super::retention_rules;
 use super::sweep::sweep;
 use crate::queued::undelivered::{Sessionless, UndeliveredQuery};
@@ -84,6 +85,7 @@ struct Round {
     /// Whether the log's growth has started the current round ahead of its time.
     is_for_growth: bool,
     sessionless: Sessionless,
+    flagged: FlaggedReaders,
     sizes: LeaderGauges,
 }
 
@@ -158,6 +160,7 @@ impl Retention {
             swept: None,
             is_for_growth: false,
             sessionless: Sessionless::default(),
+            flagged: FlaggedReaders::default(),
             sizes: LeaderGauges::new(partition, &SIZES),
         };
         round.is_for_growth = tokio::select! {
@@ -278,23 +281,20 @@ impl Retention {
             config: Arc::clone(&self.partitions.config),
             began: Instant::now(),
         };
-        // After a failed sweep, the excess may consist of delivered messages.
-        let is_swept = swept.is_some();
         if trimmed.is_none() && !self.partitions.config.settings.get().is_provisional {
-            limit_stuck_log(&evictor, &index).await;
+            limit_stuck_log(&evictor, &index, &mut round.flagged).await;
         }
-        let enforced = retention_rules::enforce(
-            &evictor,
-            &index,
-            &undelivered_query,
-            self.partitions.clock.earlier(),
-            is_swept,
-        )
-        .await;
+        // After a failed sweep, the excess may consist of delivered messages, and a partition may be
+        // unable to flag its sessions.
+        let mut enforced = None;
+        if swept.is_some() {
+            let now = self.partitions.clock.earlier();
+            enforced = retention_rules::enforce(&evictor, &index, &undelivered_query, now).await;
+        }
         let size = index.size();
         let sizes = [size.young, size.kept, size.kept_bytes, size.memory];
         round.sizes.set(sizes);
-        trimmed.and(swept).and(enforced)
+        trimmed.and(enforced)
     }
 }
 
@@ -335,7 +335,11 @@ pub async fn trim(
 
 /// Drops the oldest messages if trimming has failed for so long that the log itself exceeds
 /// `message_hold_bytes`. Their holders are unknown then.
-async fn limit_stuck_log(evictor: &Eviction, index: &PartitionIndex) -> Option<()> {
+async fn limit_stuck_log(
+    evictor: &Eviction,
+    index: &PartitionIndex,
+    flagged: &mut FlaggedReaders,
+) -> Option<()> {
     let limit = evictor.config.settings.get().message_hold_bytes.as_u64();
     let held = evictor.group.settled(limit, Duration::MAX).unwrap_or(0);
     if held <= evictor.group.with_state(PartitionState::trimmed) {
@@ -347,6 +351,9 @@ async fn limit_stuck_log(evictor: &Eviction, index: &PartitionIndex) -> Option<(
     let mut topics = by_topic(&kept.await.ok()?);
     topics.extend(by_topic(&young));
     let upto = Position::end_of(held);
+    evictor
+        .flag_sessions_urgently(topics.clone(), upto, flagged)
+        .await?;
     let removal = move |lost| PartitionCommand::EvictUpTo { upto, lost };
     let partition = evictor.partition;
     let log = move |lost| tracing::warn!(target: LOG, %partition, %upto, lost, limit, "queued messages exceed cluster.message_hold_bytes, oldest dropped");

@@ -12,6 +12,7 @@ use magpie_partitions::{Config, Earlier};
 use magpie_state::PartitionId;
 use magpie_state::partition::PartitionCommand;
 
+use super::deliverable;
 use super::eviction::{Eviction, Limit, by_topic, excess};
 use super::holdings::Holdings;
 use super::undelivered::UndeliveredQuery;
@@ -28,15 +29,13 @@ struct Rule {
     bytes: Option<u64>,
 }
 
-/// Removes at most one batch of messages for each age limit. Enforces the size limits only if the
-/// delivered messages are swept.
+/// Removes at most one batch of messages for each age limit, and enforces the size limits.
 /// Returns `None` if a read or a proposal fails.
 pub(super) async fn enforce(
     evictor: &Eviction,
     index: &PartitionIndex,
     query: &UndeliveredQuery<'_>,
     now: Earlier,
-    is_swept: bool,
 ) -> Option<()> {
     for rule in rules(&evictor.config, evictor.partition, evictor.partitions) {
         let filter = rule.filter.as_ref();
@@ -44,10 +43,10 @@ pub(super) async fn enforce(
             let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
             let upto = index.published_by(now.ms().saturating_sub(age_ms));
             let old = index.oldest_kept_of(filter, upto, MESSAGES_MAX, TOPICS_MAX);
-            evict(evictor, &old.await.ok()?, Limit::Age).await?;
+            evict(evictor, index, &old.await.ok()?, Limit::Age, now).await?;
         }
-        if let Some(limit) = rule.bytes.filter(|_| is_swept) {
-            limit_bytes(evictor, index, query, filter, limit).await?;
+        if let Some(limit) = rule.bytes {
+            limit_bytes(evictor, index, query, filter, limit, now).await?;
         }
     }
     Some(())
@@ -60,6 +59,7 @@ async fn limit_bytes(
     query: &UndeliveredQuery<'_>,
     filter: Option<&TopicFilter>,
     limit: u64,
+    now: Earlier,
 ) -> Option<()> {
     let Some(excess) = excess(index.kept_bytes_of(filter).await.ok()?, limit) else {
         return Some(());
@@ -70,7 +70,8 @@ async fn limit_bytes(
     let positions = holdings.select(index, excess, limit).await;
     let kind = filter.map_or(Limit::Room, |_| Limit::Bytes);
     for positions in positions.chunks(MESSAGES_MAX) {
-        evict(evictor, &index.kept_at(positions).await.ok()?, kind).await?;
+        let messages = index.kept_at(positions).await.ok()?;
+        evict(evictor, index, &messages, kind, now).await?;
     }
     Some(())
 }
@@ -137,13 +138,22 @@ fn rules(config: &Config, partition: PartitionId, partitions: u16) -> Vec<Rule> 
     rules
 }
 
-async fn evict(evictor: &Eviction, old: &Waiting, limit: Limit) -> Option<()> {
+async fn evict(
+    evictor: &Eviction,
+    index: &PartitionIndex,
+    old: &Waiting,
+    limit: Limit,
+    now: Earlier,
+) -> Option<()> {
     if old.messages.is_empty() {
         return Some(());
     }
+    let partition = evictor.partition;
+    let deliverable = deliverable::positions(partition, &evictor.group, index, old, now).await;
+    let deliverable = index.kept_at(&deliverable).await.ok()?;
+    evictor.flag_sessions(by_topic(&deliverable)).await?;
     let positions = old.messages.iter().map(|it| it.position).collect();
     let removal = |lost| PartitionCommand::Evict { positions, lost };
-    let partition = evictor.partition;
     let log = move |lost| {
         if let Limit::Room = limit {
             tracing::warn!(target: LOG, %partition, lost, "queued messages exceed cluster.message_hold_bytes, dropped from the heaviest holders; see magpie ctl top");

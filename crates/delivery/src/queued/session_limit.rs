@@ -9,6 +9,7 @@ use magpie_state::PartitionId;
 use magpie_state::partition::{Loss, PartitionCommand};
 use tokio::time::Instant;
 
+use super::Queued;
 use super::retention::Retention;
 use crate::queued::session_size::SessionSizeQuery;
 
@@ -51,6 +52,11 @@ impl Retention {
         if held.iter().copied().fold(0, u64::saturating_add) <= limit {
             return Some(());
         }
+        let queued = Queued {
+            partitions: self.partitions.clone(),
+            control: self.control.clone(),
+            members: self.members.clone(),
+        };
         let mut next = Some(0);
         while let Some(from) = next {
             let (sessions, more) = group.with_state(|state| state.sessions().offline(from, PAGE));
@@ -61,13 +67,20 @@ impl Retention {
                 let Some(excess) = size_query.excess(&session, &held, limit).await else {
                     continue;
                 };
-                tracing::warn!(target: LOG, %partition, client = ?client.0, lost = excess.weight.messages, bytes = excess.weight.bytes, limit, "session exceeds cluster.session_bytes_max, oldest queued messages dropped");
+                let mut messages = 0;
+                if queued
+                    .has_deliverable(&client, &session, &excess.upto)
+                    .await
+                {
+                    messages = excess.weight.messages;
+                    tracing::warn!(target: LOG, %partition, client = ?client.0, lost = messages, bytes = excess.weight.bytes, limit, "session exceeds cluster.session_bytes_max, oldest queued messages dropped");
+                }
                 losses.push(Loss {
                     client,
                     session: session.session,
                     epoch: session.attached.map(|(epoch, _)| epoch),
                     upto: excess.upto,
-                    messages: excess.weight.messages,
+                    messages,
                 });
             }
             if !losses.is_empty() {

@@ -66,7 +66,9 @@ impl SessionSizeQuery<'_> {
     ) -> Option<Excess> {
         let all = (0..self.partitions).map(PartitionId);
         let questions: Vec<_> = all
-            .filter_map(|partition| Some((partition, self.question(session, partition)?)))
+            .filter_map(|partition| {
+                Some((partition, queue_in(session, partition, self.partitions)?))
+            })
             .collect();
         let sizes = questions
             .iter()
@@ -110,35 +112,6 @@ impl SessionSizeQuery<'_> {
         Some(excess)
     }
 
-    /// Describes the session's queue in a partition; `None` if no subscription queues messages there.
-    fn question(&self, session: &StoredSession, partition: PartitionId) -> Option<WaitingFor> {
-        let concerned = session.queueing().filter(|it| {
-            !it.filter.is_exact() || partition_of(it.filter.filter(), self.partitions) == partition
-        });
-        let filters: Vec<_> = concerned
-            .map(|it| {
-                let here = it.since.iter().find(|(of, _)| *of == partition);
-                let since = here.map_or(Position::START, |(_, since)| *since);
-                (it.filter.clone(), since)
-            })
-            .collect();
-        if filters.is_empty() {
-            return None;
-        }
-        let cursor = session.cursors.iter().find(|it| it.partition == partition);
-        let mut done = cursor.map(|cursor| cursor.done.clone()).unwrap_or_default();
-        // In-flight messages are never dropped.
-        let inflight = session.inflight.iter();
-        let inflight = inflight.filter(|it| it.partition == partition);
-        done.extend(inflight.map(|it| it.position));
-        done.sort_unstable();
-        Some(WaitingFor {
-            filters,
-            floor: cursor.map_or(Position::START, |cursor| cursor.floor),
-            done,
-        })
-    }
-
     async fn ask(
         &self,
         partition: PartitionId,
@@ -172,6 +145,39 @@ impl SessionSizeQuery<'_> {
             },
         })
     }
+}
+
+/// Describes a session's queue in a partition; `None` if no subscription queues messages there.
+pub(super) fn queue_in(
+    session: &StoredSession,
+    partition: PartitionId,
+    partitions: u16,
+) -> Option<WaitingFor> {
+    let concerned = session.queueing().filter(|it| {
+        !it.filter.is_exact() || partition_of(it.filter.filter(), partitions) == partition
+    });
+    let filters: Vec<_> = concerned
+        .map(|it| {
+            let here = it.since.iter().find(|(of, _)| *of == partition);
+            let since = here.map_or(Position::START, |(_, since)| *since);
+            (it.filter.clone(), since)
+        })
+        .collect();
+    if filters.is_empty() {
+        return None;
+    }
+    let cursor = session.cursors.iter().find(|it| it.partition == partition);
+    let mut done = cursor.map(|cursor| cursor.done.clone()).unwrap_or_default();
+    // In-flight messages are never dropped.
+    let inflight = session.inflight.iter();
+    let inflight = inflight.filter(|it| it.partition == partition);
+    done.extend(inflight.map(|it| it.position));
+    done.sort_unstable();
+    Some(WaitingFor {
+        filters,
+        floor: cursor.map_or(Position::START, |cursor| cursor.floor),
+        done,
+    })
 }
 
 fn held_bytes(index: &PartitionIndex) -> u64 {

@@ -13,14 +13,16 @@ use magpie_control::{Access, ControlGroup};
 use magpie_partitions::Partitions;
 use magpie_partitions::replica_task::Partition;
 use magpie_state::partition::{PartitionState, StoredSession};
-use magpie_state::{ClientId, PartitionId, Record, Version};
+use magpie_state::{ClientId, PartitionId, Record, StoredSubscription, Version};
+
+use crate::queued::Queued;
 
 /// The interval between checks while the rules do not change. They find sessions that have gone offline or joined a group since.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Checks a partition during one term.
 pub(crate) async fn lead(
-    (partitions, control, access): (Partitions, ControlGroup, Access),
+    (partitions, control, access, queued): (Partitions, ControlGroup, Access, Queued),
     partition: PartitionId,
     group: Partition,
 ) {
@@ -36,9 +38,18 @@ pub(crate) async fn lead(
             );
         }
         if has_named.1 && control.allows(Version::SERVER_SUBSCRIPTIONS) {
-            for record in suspensions(&group, &policy) {
+            for (client, session, subscriptions) in suspensions(&group, &policy) {
+                let incarnation = session.session;
+                let loss = queued.loss_by_suspension(&client, session, &subscriptions);
+                let mut records = Vec::from_iter(loss.await);
+                records.push(Record::SubscribeOffline {
+                    client,
+                    session: incarnation,
+                    subscriptions,
+                    ended: Vec::new(),
+                });
                 // The record is refused if the client has connected meanwhile, which checks the ACL itself. The next round retries a failure.
-                let _ = stream.commit(&[record]).await;
+                let _ = stream.commit(&records).await;
             }
         }
         let revision = policy.rules_revision();
@@ -65,7 +76,11 @@ fn denied_names(policy: &Policy) -> impl Iterator<Item = &Who> {
     names.filter(|who| matches!(who, Who::User(_) | Who::Client(_)))
 }
 
-fn suspensions(group: &Partition, policy: &Policy) -> Vec<Record> {
+/// The offline sessions that have denied subscriptions, each with those in their suspended form.
+fn suspensions(
+    group: &Partition,
+    policy: &Policy,
+) -> Vec<(ClientId, StoredSession, Vec<StoredSubscription>)> {
     let clients_of = |who: &Who| match who {
         Who::User(name) => group.with_state(|state| state.sessions().persistent_clients_of(name)),
         Who::Client(id) => Vec::from_iter(Text::try_from(&**id).map(ClientId)),
@@ -78,19 +93,25 @@ fn suspensions(group: &Partition, policy: &Policy) -> Vec<Record> {
             .with_state(|state| is_offline(state).then(|| state.sessions().get(&client)))??;
         Some((client, session))
     });
-    offline
-        .filter_map(|(client, session)| suspension(policy, client, session))
-        .collect()
+    let denied = offline.filter_map(|(client, session)| {
+        let subscriptions = suspended(policy, &client, &session);
+        (!subscriptions.is_empty()).then_some((client, session, subscriptions))
+    });
+    denied.collect()
 }
 
-fn suspension(policy: &Policy, client: ClientId, session: StoredSession) -> Option<Record> {
+fn suspended(
+    policy: &Policy,
+    client: &ClientId,
+    session: &StoredSession,
+) -> Vec<StoredSubscription> {
     let user = session.owner.as_deref().and_then(|name| policy.user(name));
     let subject = Subject {
         is_superuser: user.is_some_and(|user| user.is_superuser),
-        username: session.owner,
+        username: session.owner.clone(),
         ..Subject::anonymous(client.0.clone())
     };
-    let mut subscriptions = session.subscriptions;
+    let mut subscriptions = session.subscriptions.clone();
     // Only a connection can leave a share group.
     subscriptions.retain(|it| {
         it.options.qos > QoS::AtMostOnce
@@ -98,10 +119,5 @@ fn suspension(policy: &Policy, client: ClientId, session: StoredSession) -> Opti
             && policy.denies_by_name(&subject, it.filter.as_str())
     });
     subscriptions.iter_mut().for_each(|it| it.suspend());
-    (!subscriptions.is_empty()).then_some(Record::SubscribeOffline {
-        client,
-        session: session.session,
-        subscriptions,
-        ended: Vec::new(),
-    })
+    subscriptions
 }

@@ -28,6 +28,16 @@ impl Connection {
         }
     }
 
+    /// Makes CONNACK report that the session has lost queued messages. Returns false if it cannot,
+    /// because of MQTT 3 or the client's Maximum Packet Size. Call it after the offers, and before
+    /// answering `Attach`.
+    pub fn report_loss(&mut self) -> bool {
+        match &mut self.state {
+            State::Connecting(connecting) => connecting.report_loss(&self.limits),
+            _ => false,
+        }
+    }
+
     /// Sets whether `$chats/` is reserved. A SUBSCRIBE to it then asks for notices, and creates no subscription.
     pub fn reserve_chats(&mut self, is_reserved: bool) {
         if let State::Established(established) = &mut self.state {

@@ -393,6 +393,9 @@ impl PartitionState {
                     self.sessions.lost_elsewhere(partition, &topics, changed);
                 }
             }
+            Record::Loss(record) => {
+                super::sessions::loss_flags::change(&mut self.sessions, &record, changed)
+            }
             Record::Fence {
                 client,
                 epoch,

@@ -81,6 +81,20 @@ pub enum PartitionCommand {
         /// The losses to report to the sessions.
         lost: Vec<LostTopic>,
     },
+    /// Flags the sessions that an eviction is about to take messages from, through the outbox. The
+    /// leader evicts when all partitions have committed that. Since data format 9.
+    FlagLoss {
+        /// The messages, with one entry per topic.
+        topics: Vec<LostTopic>,
+    },
+    /// Flags all sessions of some partitions that read from this one, because an eviction cannot
+    /// wait for those partitions. Since data format 9.
+    FlagReaders {
+        /// The partitions that store the sessions.
+        targets: Vec<PartitionId>,
+        /// The report covers all evictions up to this position.
+        upto: Position,
+    },
     /// Removes kept messages that are no longer needed.
     ForgetKept {
         /// The positions of the messages.
@@ -274,6 +288,8 @@ layout! {
         35 => EmitConnectionEvents { now_ms, is_on },
         40 => Push(step),
         41 => Withdraw(step),
+        50 => FlagLoss { topics },
+        51 => FlagReaders { targets, upto },
         60 => History(command),
         61 => ReleaseErasures { upto },
         62 => ForgetErasures { upto },

@@ -1,7 +1,8 @@
 //! The `presence` and `waiting` events for backends. The state holds each session's latest event until the leader
 //! [publishes](super::PartitionCommand::EmitEvents) it.
 //!
-//! A newer event replaces an unpublished one. While the outbox is short of space, events are delayed: they block nothing, and cause no
+//! A newer event replaces an unpublished one, except that a `connected` event which reports a loss is always published.
+//! While the outbox is short of space, events are delayed: they block nothing, and cause no
 //! CONNECT to be refused. A partition publishes each kind of event to one topic, which keeps them in order.
 
 use std::collections::BTreeMap;
@@ -17,12 +18,17 @@ use crate::{ClientId, CloseKind, DecodeError, PartitionId};
 
 /// The payload size at which a message of events is complete.
 const MESSAGE_BYTES: usize = 32 << 10;
-/// The most sessions with a pending event. Only a long stall reaches it; the events of further sessions are then dropped.
+/// The most sessions with a pending event. Only a long stall reaches it; the events of further sessions are then dropped,
+/// unless they report a loss.
 const PENDING_MAX: usize = 1 << 18;
 /// The most messages of each kind that one command publishes.
 const MESSAGES_MAX: usize = 16;
 /// The memory of a pending event, with names of a usual length. All replicas must use the same value.
 const EVENT_BYTES: u64 = 192;
+/// The bits of a stored event that hold its [`EventKind`].
+const KIND: u8 = 0b0111;
+/// The bit for [`Event::reports_loss`]. Since data format 9.
+const REPORTS_LOSS: u8 = 0b1000;
 
 #[derive(Debug, Default)]
 pub(super) struct Events {
@@ -38,6 +44,9 @@ pub(super) struct Event {
     /// The user who owns the session.
     pub(super) user: Option<Text>,
     pub(super) kind: EventKind,
+    /// Whether this event, or one that it has replaced, is a `connected` event that reports lost
+    /// queued messages.
+    pub(super) reports_loss: bool,
 }
 
 /// The kind of a presence event. The values are part of the stored format.
@@ -86,6 +95,35 @@ impl EventKind {
     }
 }
 
+impl Event {
+    /// Appends the event as JSON, after the report of a loss that it has replaced.
+    fn write(&self, client: &ClientId, payload: &mut String) {
+        if self.reports_loss && self.kind != EventKind::Connected {
+            let connected = Self {
+                kind: EventKind::Connected,
+                ..self.clone()
+            };
+            connected.write(client, payload);
+            payload.push(',');
+        }
+        let (name, why) = self.kind.fields();
+        // Replicas must write identical bytes, but the key order of serde_json depends on its build
+        // features. So the fields are written one by one. Writing to a string cannot fail.
+        let client = json!(&*client.0);
+        let _ = write!(payload, r#"{{"client":{client},"event":"{name}""#);
+        if let Some(why) = why {
+            let _ = write!(payload, r#","reason":"{why}""#);
+        }
+        if let Some(user) = &self.user {
+            let _ = write!(payload, r#","user":{}"#, json!(&**user));
+        }
+        if self.reports_loss && self.kind == EventKind::Connected {
+            payload.push_str(r#","messages_lost":true"#);
+        }
+        payload.push('}');
+    }
+}
+
 impl Events {
     pub(super) const fn is_on(&self) -> bool {
         self.is_on
@@ -107,7 +145,7 @@ impl Events {
         }
     }
 
-    pub(super) fn note(&mut self, client: ClientId, event: Event, changed: &mut Changed) {
+    pub(super) fn note(&mut self, client: ClientId, mut event: Event, changed: &mut Changed) {
         if !self.is_on {
             return;
         }
@@ -116,9 +154,12 @@ impl Events {
             // The client no longer needs a wake-up.
             changed.insert(key(table::WAITING, &client));
         }
-        if self.pending.len() >= PENDING_MAX && !self.pending.contains_key(&client) {
+        let replaced = self.pending.get(&client);
+        if self.pending.len() >= PENDING_MAX && replaced.is_none() && !event.reports_loss {
             return;
         }
+        // The loss of another user's session must not be attributed to this user.
+        event.reports_loss |= replaced.is_some_and(|it| it.reports_loss && it.user == event.user);
         changed.insert(key(table::EVENTS, &client));
         self.pending.insert(client, event);
     }
@@ -174,21 +215,7 @@ impl Events {
             let mut payload = String::from(r#"{"events":["#);
             while let Some((client, event)) = self.pending.pop_first() {
                 changed.insert(key(table::EVENTS, &client));
-                let (name, why) = event.kind.fields();
-                // Replicas must write identical bytes, but the key order of serde_json depends on its build features. So the fields are
-                // written one by one. Writing to a string cannot fail.
-                let _ = write!(
-                    payload,
-                    r#"{{"client":{},"event":"{name}""#,
-                    json!(&*client.0)
-                );
-                if let Some(why) = why {
-                    let _ = write!(payload, r#","reason":"{why}""#);
-                }
-                if let Some(user) = &event.user {
-                    let _ = write!(payload, r#","user":{}"#, json!(&**user));
-                }
-                payload.push('}');
+                event.write(&client, &mut payload);
                 if payload.len() >= MESSAGE_BYTES || self.pending.is_empty() {
                     break;
                 }
@@ -213,7 +240,7 @@ impl Events {
         }
         let client = ClientId(std::str::from_utf8(key).ok()?.try_into().ok()?);
         let event = self.pending.get(&client)?;
-        let mut out = vec![event.kind as u8];
+        let mut out = vec![event.kind as u8 | (u8::from(event.reports_loss) * REPORTS_LOSS)];
         event.user.put(&mut out);
         Some(out)
     }
@@ -235,10 +262,13 @@ impl Events {
             return finish(&value, "events");
         }
         let client = client_of_key(key)?;
-        let kind = read_flags(&mut value, "event", 0b0000_0111)?;
-        let kind = EventKind::from_u8(kind).ok_or(DecodeError::new("event", "unknown"))?;
-        let user = read_whole(value, "user of an event")?;
-        self.pending.insert(client, Event { user, kind });
+        let flags = read_flags(&mut value, "event", KIND | REPORTS_LOSS)?;
+        let event = Event {
+            kind: EventKind::from_u8(flags & KIND).ok_or(DecodeError::new("event", "unknown"))?,
+            reports_loss: flags & REPORTS_LOSS != 0,
+            user: read_whole(value, "user of an event")?,
+        };
+        self.pending.insert(client, event);
         Ok(())
     }
 }

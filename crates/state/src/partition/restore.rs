@@ -52,6 +52,14 @@ impl Restore {
         }
     }
 
+    /// Flags the sessions that may need messages of `partition` which no source has. `upto` is the
+    /// position of the newest such message. Call it before [`apply`](Self::apply).
+    pub fn flag_losses(states: &mut [PartitionState], partition: PartitionId, upto: Position) {
+        for state in states {
+            super::sessions::loss_flags::flag_unrestored(&mut state.sessions, partition, upto);
+        }
+    }
+
     /// Makes each stored shared subscription a member of its group in every partition, although those may be older or newer than the session.
     fn match_share_groups(self, states: &mut [PartitionState], partitions: u16) {
         let subscriptions: Vec<_> = states.iter().flat_map(|it| it.sessions.shared()).collect();

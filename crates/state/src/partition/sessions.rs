@@ -12,11 +12,12 @@
 mod announced;
 mod cohorts;
 mod cooldowns;
-mod cursors;
+pub(super) mod cursors;
 mod deliveries;
 mod earlier;
 pub(super) mod interest;
 mod lifecycle;
+pub(super) mod loss_flags;
 mod losses;
 mod memory;
 mod owners;
@@ -192,7 +193,12 @@ impl Sessions {
         if self.emits_events {
             let session = self.table.at(number);
             let (client, user) = (session.client_id(), session.owner());
-            let event = Event { user, kind };
+            let reports_loss = kind == EventKind::Connected && session.loss().is_some();
+            let event = Event {
+                user,
+                kind,
+                reports_loss,
+            };
             self.effects.push(Effect::Presence { client, event });
         }
     }
@@ -213,6 +219,7 @@ impl Sessions {
             cursors,
             inflight,
             lost: session.lost(),
+            has_loss: session.loss().is_some(),
             replays: session.replays().cloned().unwrap_or_default(),
             is_restored: session.is_restored,
             owner: session.owner(),

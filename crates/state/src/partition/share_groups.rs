@@ -24,7 +24,7 @@ mod restore;
 mod row;
 mod too_large;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use bytes::Bytes;
 use magpie_codec::{QoS, TopicFilter, TopicName};
@@ -36,7 +36,9 @@ pub use self::group::{ShareGroup, ShareMember};
 pub(super) use self::too_large::TooLarge;
 use super::{Changed, GroupAssignments, OrderedAssignments};
 use crate::record::ShareSession;
-use crate::{ClientId, DecodeError, Epoch, JoinId, NodeIncarnation, Position, ShareGroupId};
+use crate::{
+    ClientId, DecodeError, Epoch, JoinId, LostTopic, NodeIncarnation, Position, ShareGroupId,
+};
 
 /// Identifies a connection in the cluster, for its share groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -150,6 +152,25 @@ impl ShareGroups {
             }
         });
         lowest
+    }
+
+    /// The persistent sessions, with their incarnations, whose groups have not finished all of
+    /// these messages.
+    pub(super) fn sessions_that_need(&self, topics: &[LostTopic]) -> BTreeSet<(ClientId, Epoch)> {
+        let mut groups = BTreeMap::new();
+        for lost in topics {
+            self.derived.for_each_match(&lost.topic, |id| {
+                if let Some(group) = self.groups.get(&id)
+                    && (group.needs_above(&lost.topic) < lost.last
+                        || group.open.has_any(lost.first, lost.last))
+                {
+                    groups.insert(id, group);
+                }
+            });
+        }
+        let members = groups.into_values().flat_map(ShareGroup::members);
+        let sessions = members.filter_map(|it| it.session.as_ref());
+        sessions.map(|it| (it.client.clone(), it.session)).collect()
     }
 
     /// Positions of the messages that share groups have assigned and that are not finished, in no particular order and possibly with

@@ -10,8 +10,8 @@ use magpie_codec::TopicFilter;
 use super::chats::memberships::rebuild_directories;
 use super::{Changed, OutboxBatch, PartitionState};
 use crate::{
-    Archived, Cursor, PARTITIONS_MAX, PartitionId, Position, Record, Row, TopicMembershipRecord,
-    partition_of, partitions_of,
+    Archived, Cursor, LossRecord, LostTopic, PARTITIONS_MAX, PartitionId, Position, Record, Row,
+    TopicMembershipRecord, partition_of, partitions_of,
 };
 
 /// A change in the number of partitions, which may also stay the same.
@@ -276,20 +276,25 @@ impl Children<'_> {
                     child.outbox.put_record(target, &record, &mut child.changed);
                 }
                 Record::ReportLost { topics, .. } => {
-                    for partition in split.children(parent) {
-                        let own = topics
-                            .iter()
-                            .filter(|it| split.child(parent, it.topic.as_str()) == partition);
-                        let topics: Vec<_> = own.cloned().collect();
-                        if !topics.is_empty() {
-                            self.broadcast(
-                                partition,
-                                target,
-                                &Record::ReportLost { partition, topics },
-                            );
+                    self.divide_losses(topics, target, |partition, topics| Record::ReportLost {
+                        partition,
+                        topics,
+                    });
+                }
+                Record::Loss(loss) => match &**loss {
+                    LossRecord::Topics { topics, .. } => {
+                        self.divide_losses(topics, target, |partition, topics| {
+                            LossRecord::Topics { partition, topics }.into()
+                        });
+                    }
+                    &LossRecord::Partition { upto, .. } => {
+                        for partition in split.children(parent) {
+                            let record = LossRecord::Partition { partition, upto }.into();
+                            self.broadcast(partition, target, &record);
                         }
                     }
-                }
+                    _ => self.broadcast(parent, target, &record),
+                },
                 Record::TopicMembership(membership) => {
                     // The others change the directory, which is rebuilt.
                     if let TopicMembershipRecord::Changed { change, start, .. } = &mut **membership
@@ -304,6 +309,23 @@ impl Children<'_> {
                     self.broadcast(source, target, &record);
                 }
                 _ => self.broadcast(parent, target, &record),
+            }
+        }
+    }
+
+    /// Lets each child report the losses of its own topics.
+    fn divide_losses(
+        &mut self,
+        topics: &[LostTopic],
+        target: PartitionId,
+        record: impl Fn(PartitionId, Vec<LostTopic>) -> Record,
+    ) {
+        let (split, parent) = (self.split, self.parent);
+        for partition in split.children(parent) {
+            let is_own = |it: &&LostTopic| split.child(parent, it.topic.as_str()) == partition;
+            let own = Vec::from_iter(topics.iter().filter(is_own).cloned());
+            if !own.is_empty() {
+                self.broadcast(partition, target, &record(partition, own));
             }
         }
     }

@@ -33,6 +33,9 @@ pub struct StoredSession {
     pub inflight: Vec<Inflight>,
     /// The number of messages that the session has lost to limits. Where the exact number is unknown, it is an upper bound.
     pub lost: u64,
+    /// The loss flag: the session has lost queued messages, and its client is not known to have
+    /// learned of that. Since data format 9.
+    pub has_loss: bool,
     /// The session was [restored](super::Restore), and may lack its client's latest subscriptions. The next accepted CONNECT resumes it, but
     /// is answered with Session Present 0. Since data format 4.
     pub is_restored: bool,
@@ -73,6 +76,11 @@ impl StoredSession {
         })
     }
 
+    /// Adds newer progress: a message is done if either cursor says so.
+    pub fn merge_cursors(&mut self, newer: &[Cursor]) {
+        super::sessions::cursors::merge(&mut self.cursors, newer);
+    }
+
     /// Encodes the session for another node.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -83,7 +91,8 @@ impl StoredSession {
         out.put_u8(
             u8::from(self.attached.is_some())
                 | u8::from(self.is_restored) << 1
-                | u8::from(has_replays) << 2,
+                | u8::from(has_replays) << 2
+                | u8::from(self.has_loss) << 3,
         );
         put_some(&mut out, self.attached.as_ref());
         self.subscriptions.put(&mut out);
@@ -113,6 +122,7 @@ impl StoredSession {
             session,
             session_expiry_s,
             is_restored: flags & 2 != 0,
+            has_loss: flags & 8 != 0,
             attached: read_if(flags & 1 != 0, buf, "attachment")?,
             subscriptions: read(buf, "subscriptions")?,
             replays: read_if(flags & 4 != 0, buf, "replays")?.unwrap_or_default(),

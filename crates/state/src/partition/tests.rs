@@ -18,6 +18,7 @@ mod keys;
 mod last_seen;
 mod lifecycle;
 mod limits;
+mod loss_flags;
 mod membership_texts;
 mod memory;
 mod model;

@@ -36,6 +36,7 @@ layout! {
         41 => NodeAlive { at_ms },
         42 => MarkDeleted { client },
         43 => Connection(record),
+        50 => Loss(record),
         61 => Erase { erasure, at_ms },
         70 => Replay(record),
         71 => Schedule(record),

@@ -1,9 +1,54 @@
-//! The record by which a partition reports evicted messages to the partitions that store sessions.
+//! The records that report lost queued messages to the partitions that store sessions.
 
 use magpie_codec::TopicName;
 
-use crate::Position;
 use crate::wire::layout;
+use crate::{ClientId, Epoch, PartitionId, Position, Record};
+
+/// Sets or clears the [loss flag](crate::partition::StoredSession::has_loss) of sessions. A record
+/// that sets it is committed before the messages are removed. Since data format 9.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LossRecord {
+    /// Flags the sessions for which any of these messages is queued.
+    Topics {
+        /// The partition that is about to evict the messages.
+        partition: PartitionId,
+        /// The messages, with one entry per topic.
+        topics: Vec<LostTopic>,
+    },
+    /// Flags every session that reads from a partition. This record may arrive after the eviction,
+    /// when a cursor has already passed the gap, so it ignores the cursors.
+    Partition {
+        /// The partition that evicts messages without waiting for this record.
+        partition: PartitionId,
+        /// Subscriptions that began at this position or later lose nothing.
+        upto: Position,
+    },
+    /// Flags one session.
+    Session {
+        /// The Client Identifier of the session.
+        client: ClientId,
+        /// The epoch of the attach that created the session.
+        session: Epoch,
+    },
+    /// Flags a session between its attach and its CONNACK, which reports the loss.
+    Resuming {
+        /// The Client Identifier of the session.
+        client: ClientId,
+        /// The epoch of the connection.
+        epoch: Epoch,
+    },
+    /// Clears the flag, unless the session has lost more since this connection's report. It also
+    /// takes effect after the connection has ended.
+    Confirm {
+        /// The Client Identifier of the session.
+        client: ClientId,
+        /// The epoch of the connection.
+        epoch: Epoch,
+        /// CONNACK could not report the loss, so the flag stays if session events are off.
+        needs_event: bool,
+    },
+}
 
 /// The messages of one topic that a limit evicts in one step.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,4 +63,19 @@ pub struct LostTopic {
     pub messages: u64,
 }
 
+impl From<LossRecord> for Record {
+    fn from(record: LossRecord) -> Self {
+        Self::Loss(Box::new(record))
+    }
+}
+
+layout! {
+    enum LossRecord {
+        1 => Topics { partition, topics },
+        2 => Partition { partition, upto },
+        3 => Session { client, session },
+        4 => Resuming { client, epoch },
+        5 => Confirm { client, epoch, needs_event },
+    }
+}
 layout! { struct LostTopic { topic, first, last, messages } }

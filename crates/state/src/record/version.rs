@@ -5,7 +5,7 @@
 use magpie_codec::{Message, SubscriptionOptions};
 
 use super::{
-    Basis, Binding, CloseKind, Condition, ConnectionRecord, Erasure, Inflight, PublishHead, Reach, Record, ReplayChange, ReplayCursor,
+    Basis, Binding, CloseKind, Condition, ConnectionRecord, Erasure, Inflight, LossRecord, PublishHead, Reach, Record, ReplayChange, ReplayCursor,
     ReplayRecord, ScheduleRecord, SessionProgress, StoredSubscription, StoredWill,
 };
 use crate::{DirectoryRecord, MembershipOptions, MembershipRequest, ReplayTerms, TopicMembershipRecord as Membership, Version};
@@ -47,6 +47,13 @@ impl Record {
                 ConnectionRecord::Opened { client: _, details: _ }
                 | ConnectionRecord::Closed { client: _, epoch: _, details: _, time_ms: _, cause: _ }
                 | ConnectionRecord::Forget(_) => Version::CONNECTION_EVENTS,
+            },
+            Self::Loss(record) => match &**record {
+                LossRecord::Topics { partition: _, topics: _ }
+                | LossRecord::Partition { partition: _, upto: _ }
+                | LossRecord::Session { client: _, session: _ }
+                | LossRecord::Resuming { client: _, epoch: _ }
+                | LossRecord::Confirm { client: _, epoch: _, needs_event: _ } => Version::LOSS_FLAGS,
             },
             Self::ShareTooLarge { member: _, join_id: _, position: _, packet_bytes_max: _ } => Version::SHARE_DECLINES,
             Self::PauseShare { member: _, sent: _ }

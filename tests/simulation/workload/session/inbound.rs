@@ -97,6 +97,7 @@ impl ClientSession {
             ["$chats", ..] => self.chat(&json())?,
             ["$history", ..] => self.page(&json())?,
             ["$events", "push", _] => self.push(&json(), &id.unwrap_or_default()),
+            ["$events", "presence", _] => self.presence(&json()),
             ["$events", "withdrawn", _] => {
                 count("push: a withdrawal");
                 let mut record = self.record();
@@ -113,6 +114,17 @@ impl ClientSession {
             _ => self.message(publish, topic, id),
         }
         Ok(())
+    }
+
+    fn presence(&self, payload: &Value) {
+        let events = payload["events"].as_array().into_iter().flatten();
+        for event in events.filter(|it| it["messages_lost"] == true) {
+            let client = event["client"].as_str().unwrap_or_default();
+            if let Some(Ok(device)) = client.strip_prefix("device").map(str::parse) {
+                count("loss: an event reports it");
+                self.record().loss_events.push((device, At::now()));
+            }
+        }
     }
 
     fn message(&self, publish: &Publish, topic: &str, id: Option<String>) {

@@ -18,7 +18,7 @@ use crate::plan::CANARIES;
 use crate::story::tell;
 use crate::workload::api::{Request, in_path};
 use crate::workload::token;
-use crate::workload::wire::{Socket, Wire};
+use crate::workload::wire::{Socket, Wire, reports_loss};
 
 /// The user that has all permissions.
 pub(crate) const SUPERUSER: &str = "service";
@@ -27,6 +27,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 pub(crate) struct Canary {
     /// Its client id.
     pub(crate) name: String,
+    /// Whether its CONNACK reported lost queued messages.
+    pub(crate) has_loss: bool,
     wire: Wire,
     last_id: PacketId,
 }
@@ -136,12 +138,16 @@ impl Canary {
     ) -> anyhow::Result<(Self, ConnAck)> {
         let mut canary = Self {
             name: connect.client_id.to_string(),
+            has_loss: false,
             wire: Wire::new(socket, ProtocolVersion::V5),
             last_id: PacketId::new(1).expect("not zero"),
         };
         canary.send(Packet::Connect(Box::new(connect))).await?;
         match canary.receive(Instant::now() + ANSWER_WITHIN).await? {
-            Some(Packet::ConnAck(connack)) => Ok((canary, connack)),
+            Some(Packet::ConnAck(connack)) => {
+                canary.has_loss = reports_loss(&connack);
+                Ok((canary, connack))
+            }
             Some(packet) => bail!("{} received {packet:?}", canary.name),
             None => bail!("{} received no CONNACK", canary.name),
         }

@@ -6,20 +6,12 @@ use std::collections::HashSet;
 
 use magpie_codec::QoS;
 use magpie_state::partition::StoredSession;
-use magpie_state::{Cursor, Inflight, NOWHERE, SessionProgress, Stage};
+use magpie_state::{Inflight, NOWHERE, SessionProgress, Stage};
 
 /// Updates `session` to the state in which the previous connection left it. `progress` must come from the attachment directly before the
 /// current one, so that nothing else has changed the session since.
 pub(super) fn merge(session: &mut StoredSession, progress: SessionProgress) {
-    for cursor in progress.cursors {
-        let at = session
-            .cursors
-            .binary_search_by_key(&cursor.partition, |known| known.partition);
-        match at {
-            Ok(at) => merge_cursor(&mut session.cursors[at], cursor),
-            Err(at) => session.cursors.insert(at, cursor),
-        }
-    }
+    session.merge_cursors(&progress.cursors);
     // Start from the handover, because only it has the order of sending. A delivery that is only in the stored session may have been bound
     // just before the takeover: it was not sent, but keeps its Packet Identifier.
     let recorded = std::mem::replace(&mut session.inflight, progress.inflight);
@@ -67,21 +59,12 @@ pub(super) fn merge(session: &mut StoredSession, progress: SessionProgress) {
     });
 }
 
-/// A message is done if either cursor says so.
-fn merge_cursor(known: &mut Cursor, newer: Cursor) {
-    known.floor = known.floor.max(newer.floor);
-    known.done.extend(newer.done);
-    known.done.retain(|position| *position > known.floor);
-    known.done.sort_unstable();
-    known.done.dedup();
-}
-
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
     use magpie_codec::{PacketId, QoS};
-    use magpie_state::{Epoch, PartitionId, Position};
+    use magpie_state::{Cursor, Epoch, PartitionId, Position};
 
     use super::*;
 
@@ -108,6 +91,7 @@ mod tests {
             earlier: Vec::new(),
             cursors: Vec::new(),
             lost: 0,
+            has_loss: false,
             replays: magpie_state::StoredReplays::default(),
             last_seen_ms: None,
             owner: None,

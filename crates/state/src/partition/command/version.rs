@@ -33,6 +33,7 @@ impl PartitionCommand {
             | Self::DropMembers { join_ids: _ } => Version::FIRST,
             Self::SetEvents { is_on: _ } | Self::AnnounceQueued { partition: _, late: _, messages: _ } | Self::EmitEvents => Version::SESSION_EVENTS,
             Self::EmitConnectionEvents { now_ms: _, is_on: _ } => Version::CONNECTION_EVENTS,
+            Self::FlagLoss { topics: _ } | Self::FlagReaders { targets: _, upto: _ } => Version::LOSS_FLAGS,
             Self::AssignInOrder { assignments: _ } => Version::ORDERED_SHARES,
             Self::ComputeDigest { part: _, parts: _ } => Version::REPLICA_COMPARISON,
             Self::ReleaseErasures { upto: _ }

@@ -36,7 +36,7 @@ fn find(cursors: &[Cursor], partition: PartitionId) -> Option<&Cursor> {
 }
 
 /// Merges the progress in `more`, which need not be ordered.
-pub(super) fn merge(cursors: &mut Vec<Cursor>, more: &[Cursor]) {
+pub(in super::super) fn merge(cursors: &mut Vec<Cursor>, more: &[Cursor]) {
     for more in more {
         let cursor = raise(cursors, more.partition, more.floor);
         cursor.done.extend(&more.done);

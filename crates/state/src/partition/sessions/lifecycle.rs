@@ -157,6 +157,7 @@ impl Sessions {
             (None, Some(owner)) => self.owners.count(owner),
             _ => 0,
         };
+        session.report_loss(new.epoch);
         session.attachment = Some(Box::new(Attachment {
             epoch: new.epoch,
             holder: new.holder,

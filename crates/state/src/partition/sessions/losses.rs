@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes};
 use super::super::Changed;
 use super::{Sessions, cursors, key};
 use crate::wire::{Decoded, Wire, read, read_u8};
-use crate::{ClientId, Cursor, Epoch, LostTopic, PartitionId, Position};
+use crate::{ClientId, Cursor, Epoch, LostTopic, PartitionId, Position, Version};
 
 /// The queued messages that one session loses to its size limit. Other sessions still receive them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,7 +21,8 @@ pub struct Loss {
     pub epoch: Option<Epoch>,
     /// The queued messages up to and including these positions are dropped, except those in flight.
     pub upto: Vec<(PartitionId, Position)>,
-    /// The number of those messages when the queue was measured.
+    /// The number of those messages when the queue was measured; 0 if none of them would have been
+    /// delivered.
     pub messages: u64,
 }
 
@@ -138,5 +139,8 @@ impl Sessions {
         }
         session.cursors = own.into();
         session.add_lost(loss.messages);
+        if loss.messages > 0 && self.version >= Version::LOSS_FLAGS {
+            session.flag_loss();
+        }
     }
 }

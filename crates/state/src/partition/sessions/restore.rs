@@ -35,6 +35,7 @@ impl Sessions {
                 inflight,
                 will: _,
                 lost: _,
+                loss: _,
                 replays: _,
             }) = rare.as_deref()
             {
@@ -47,6 +48,9 @@ impl Sessions {
                     .filter(|it| is_stranded(it, subscriptions))
                     .count();
                 session.add_lost(lost as u64);
+                if lost > 0 {
+                    session.flag_loss();
+                }
                 session.set_inflight(unreleased);
             }
         }
@@ -80,6 +84,8 @@ impl Sessions {
                     inflight,
                     will: _,
                     lost: _,
+                    // An epoch is only compared with later ones, which are higher in every child.
+                    loss: _,
                     replays,
                 } = &mut **rare;
                 for replay in &mut replays.all {
@@ -130,10 +136,7 @@ impl Sessions {
         &self,
     ) -> impl Iterator<Item = (ShareSession, StoredSubscription)> + '_ {
         self.table.iter().flat_map(|(_, session)| {
-            let shared = session
-                .subscriptions
-                .iter()
-                .filter(|it| it.filter.starts_with("$share/"));
+            let shared = session.subscriptions.iter().filter(|it| it.is_shared());
             shared.map(|subscription| {
                 let member = ShareSession {
                     client: session.client_id(),

@@ -25,13 +25,17 @@ const ANNOUNCED: u8 = 1;
 const PREVIOUS_EXPIRY: u8 = 2;
 const EARLIER_OPTIONS: u8 = 4;
 const REPLAYS: u8 = 8;
-/// Since data format 8. Its field is the last.
+/// Since data format 8. Its field is the last of these.
 const CREDIT: u8 = 16;
 const MEMBERSHIP_REVISION: u8 = 32;
 /// Since data format 4. The time is the first field after the flags.
 const LAST_SEEN: u8 = 64;
 /// Since data format 4.
 const RESTORED: u8 = 128;
+
+/// The flags of a third byte, which follows the fields of the second unless it is 0. Since data
+/// format 9.
+const LOSS: u8 = 1;
 
 pub(super) fn encode(session: &Session) -> Vec<u8> {
     let mut out = Vec::with_capacity(128);
@@ -86,7 +90,8 @@ pub(super) fn encode(session: &Session) -> Vec<u8> {
         | flag(revision > Position::START, MEMBERSHIP_REVISION)
         | flag(session.replays().is_some(), REPLAYS)
         | flag(!earlier.is_empty(), EARLIER_OPTIONS);
-    if more != 0 {
+    let third = flag(session.loss().is_some(), LOSS);
+    if more != 0 || third != 0 {
         out.put_u8(more);
     }
     if session.last_seen_ms > 0 {
@@ -105,6 +110,10 @@ pub(super) fn encode(session: &Session) -> Vec<u8> {
     if credit_bytes > 0 {
         out.put_u32_le(credit_bytes);
     }
+    if third != 0 {
+        out.put_u8(third);
+    }
+    put_some(&mut out, session.loss().as_ref());
     out
 }
 
@@ -147,6 +156,7 @@ pub(super) fn decode(client: &ClientId, buf: &mut Bytes) -> Result<Session, Deco
             inflight,
             will: delayed,
             lost,
+            loss: None,
             replays: StoredReplays::default(),
         }));
     }
@@ -197,6 +207,10 @@ fn decode_more(session: &mut Session, buf: &mut Bytes) -> Result<(), DecodeError
         let attachment = session.attachment.as_mut();
         let attachment = attachment.ok_or(DecodeError::new("credit", "no attachment"))?;
         attachment.credit_bytes = read_u32(buf, "credit")?;
+    }
+    if !buf.is_empty() {
+        let flags = read_flags(buf, "third session flags", LOSS)?;
+        session.set_loss(read_if(flags & LOSS != 0, buf, "loss")?);
     }
     finish(buf, "session")
 }

@@ -91,6 +91,9 @@ pub(super) struct Rare {
     pub(super) will: Option<DelayedWill>,
     /// The number of messages lost to limits.
     pub(super) lost: u64,
+    /// The [loss flag](super::loss_flags), with the first connection that has reported the newest
+    /// loss. Since data format 9.
+    pub(super) loss: Option<Epoch>,
     /// Since data format 4.
     pub(super) replays: StoredReplays,
 }
@@ -175,6 +178,17 @@ impl Session {
         }
     }
 
+    pub(super) fn loss(&self) -> Option<Epoch> {
+        self.rare.as_ref()?.loss
+    }
+
+    pub(super) fn set_loss(&mut self, loss: Option<Epoch>) {
+        if loss != self.loss() {
+            self.rare.get_or_insert_default().loss = loss;
+            self.drop_rare();
+        }
+    }
+
     pub(super) fn take_delayed_will(&mut self) -> Option<DelayedWill> {
         let will = self.rare.as_mut()?.will.take();
         self.drop_rare();
@@ -206,6 +220,7 @@ impl Session {
             if rare.inflight.is_empty()
                 && rare.will.is_none()
                 && rare.lost == 0
+                && rare.loss.is_none()
                 && rare.replays.all.is_empty()
             {
                 self.rare = None;
@@ -305,6 +320,10 @@ impl Subscription {
     pub(super) fn holds_messages(&self) -> bool {
         let is_queued =
             self.options.qos > magpie_codec::QoS::AtMostOnce || !self.earlier.is_empty();
-        is_queued && !self.filter.starts_with("$share/")
+        is_queued && !self.is_shared()
+    }
+
+    pub(super) fn is_shared(&self) -> bool {
+        self.filter.starts_with("$share/")
     }
 }

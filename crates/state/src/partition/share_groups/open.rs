@@ -53,6 +53,12 @@ impl OpenMessages {
         self.messages.get(&position).copied()
     }
 
+    /// Whether any message from `first` to `last` is open.
+    pub(super) fn has_any(&self, first: Position, last: Position) -> bool {
+        let next = self.messages.range(first..).next();
+        next.is_some_and(|(position, _)| *position <= last)
+    }
+
     pub(super) fn len(&self) -> usize {
         self.messages.len()
     }

@@ -11,7 +11,7 @@ fn replica() -> Replica {
 }
 
 /// Publishes the pending events, and returns their payloads.
-fn emitted(replica: &mut Replica) -> Vec<String> {
+pub(super) fn emitted(replica: &mut Replica) -> Vec<String> {
     let before = messages(replica).len();
     replica.apply(&PartitionCommand::EmitEvents);
     messages(replica).split_off(before)

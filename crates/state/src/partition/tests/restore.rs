@@ -173,6 +173,7 @@ fn a_delivery_that_is_not_sent_again_counts_as_lost() {
     for (since, lost) in [(Position::START, 0), (Position::end_of(9), 1)] {
         let [new, _] = restored(with_a_delivery(since), false);
         assert_eq!(new.session("phone").unwrap().lost, lost);
+        assert_eq!(new.session("phone").unwrap().has_loss, lost > 0);
     }
 }
 

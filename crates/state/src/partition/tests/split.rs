@@ -334,6 +334,34 @@ fn records_for_all_partitions_reach_each_new_one_once() {
     assert_eq!(new[4].sent_out(), to_each);
 }
 
+#[test]
+fn pending_loss_flags_name_the_new_partitions() {
+    let mut old = Old::new();
+    let topics = vec![LostTopic {
+        topic: topic(name(4)),
+        first: Position(1),
+        last: Position(2),
+        messages: 2,
+    }];
+    let (partition, upto) = (id(4), Position(2));
+    old.replicas[0].apply(&PartitionCommand::FlagLoss {
+        topics: topics.clone(),
+    });
+    old.replicas[0].apply(&PartitionCommand::FlagReaders {
+        targets: vec![id(1)],
+        upto,
+    });
+    let sent = old.split()[4].sent_out();
+    let targets = |record: crate::LossRecord| {
+        let record = Record::from(record);
+        Vec::from_iter(sent.iter().filter(|it| it.1 == record).map(|it| it.0.0))
+    };
+    let of_topics = targets(crate::LossRecord::Topics { partition, topics });
+    assert_eq!(of_topics, [0, 1, 2, 3, 4, 5]);
+    let of_readers = targets(crate::LossRecord::Partition { partition, upto });
+    assert_eq!(of_readers, [1, 3, 5]);
+}
+
 fn join(filter_text: &'static str, in_order: bool) -> Record {
     Record::JoinShare {
         filter: filter(filter_text),
