@@ -23,7 +23,7 @@ use magpie_codec::{
 
 use self::handshake::Handshakes;
 use self::publish::{Accepted, OpenPublish, OpenRelease, Refused};
-pub use self::queue::{queue_group, refuses_queue};
+pub use self::queue::{is_queue_pair, queue_group, refuses_queue};
 pub use self::subscribe::is_in_order;
 use self::subscribe::{Asked, OpenSubscribe};
 use self::subscription_change::Greeting;

@@ -85,13 +85,16 @@ def test_a_queue_in_a_token_is_literal(node: Node) -> None:
 
 @pytest.mark.parametrize(("user", "topics", "is_allowed", "says"), [
     ("meter", "y/#", True, "messages from y/# arrive"),
-    ("literal", "secret/#", True, "nothing from secret/# arrives, because a rule forbids it"),
-    ("meter", "secret/#", False, "nothing from the literal topics $queue/secret/# arrives"),
+    ("literal", "y/#", True, "messages from the literal topics $queue/y/# arrive"),
+    ("literal", "$other/#", False, "needs the permission for $other/#, and no rule allows it"),
+    ("literal", "secret/#", False, "needs the permission for secret/#, and a rule forbids it"),
+    ("meter", "secret/#", False, "needs the permission for secret/#, and a rule forbids it"),
 ])
 def test_explain_agrees_with_the_broker(node: Node, user: str, topics: str, is_allowed: bool, says: str) -> None:
     explained = node.ctl_json("explain", "subscribe", user, f"$queue/{topics}")
     with closing(connect(node, "explained", user)) as client:
         assert (codes(client, f"$queue/{topics}") == [0]) == explained["allowed"] == is_allowed
+        assert bool(filters_of(node, "explained")) == is_allowed
     assert says in explained["why"]
 
 

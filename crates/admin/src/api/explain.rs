@@ -187,8 +187,15 @@ impl Params {
 
 impl Explanation {
     /// Adds the decision about the share group of `topics` to that about a literal `$queue/`
-    /// filter. As in SUBACK, one permission is enough.
-    fn with_group(mut self, group: Self, topics: &str) -> Self {
+    /// filter. As in SUBACK, the share group decides.
+    fn with_group(mut self, mut group: Self, topics: &str) -> Self {
+        if !group.allowed {
+            group.why = format!(
+                "$queue/{topics} needs the permission for {topics}, and {}",
+                group.why
+            );
+            return group;
+        }
         let clause = |it: &Self, source: &str| match it.allowed {
             true => format!("messages from {source} arrive, because {}", it.why),
             false => format!("nothing from {source} arrives, because {}", it.why),
@@ -198,7 +205,7 @@ impl Explanation {
             clause(&group, topics),
             clause(&self, &format!("the literal topics $queue/{topics}"))
         );
-        self.allowed |= group.allowed;
+        self.allowed = true;
         self.rules.extend(group.rules);
         self.rules.sort_by_key(|it| it.id);
         self.rules.dedup_by_key(|it| it.id);

@@ -12,7 +12,7 @@ use magpie_audit::What;
 use magpie_auth::{By, Identity};
 use magpie_cluster::{Clock, HistoryWindow, Watch};
 use magpie_codec::{QoS, Text, TopicFilter, TopicName, Will};
-use magpie_session::Subscription;
+use magpie_session::{Subscription, is_queue_pair};
 use magpie_state::{Basis, PartitionId, Permit, Position, ReplayWindow, StoredSubscription};
 
 use crate::auth::access::Access;
@@ -201,23 +201,35 @@ impl Permissions {
     }
 
     /// Removes the unauthorized filters from a SUBSCRIBE, and returns their indexes in the packet.
+    /// The literal subscription of a `$queue/` filter is removed with its share group.
     pub(crate) fn refuse_filters(
         &mut self,
         access: &Access,
         handle: &Handle,
         subscriptions: &mut Vec<Subscription>,
     ) -> Vec<usize> {
-        let (mut denied, mut place) = (Vec::new(), 0);
-        subscriptions.retain(|subscription| {
+        let mut denied = Vec::new();
+        for (at, subscription) in subscriptions.iter().enumerate() {
             let filter = &subscription.filter;
-            let is_allowed = self.may_subscribe(access, filter, subscription.options.qos);
-            if !is_allowed {
-                denied.push(place);
-                let (why, filter) = ("no rule allows it", Some(filter.as_str()));
-                access.refused(What::Subscribe, why, handle, filter);
+            if self.may_subscribe(access, filter, subscription.options.qos) {
+                continue;
             }
-            place += 1;
-            is_allowed
+            let mut why = "no rule allows it";
+            if let Some(literal) = at.checked_sub(1)
+                && denied.last() != Some(&literal)
+                && is_queue_pair(&subscriptions[literal], subscription)
+            {
+                denied.push(literal);
+                why = "a rule for $queue/FILTER is not enough: no rule allows FILTER";
+            }
+            denied.push(at);
+            access.refused(What::Subscribe, why, handle, Some(filter.as_str()));
+        }
+        let mut places = 0..;
+        subscriptions.retain(|_| {
+            places
+                .next()
+                .is_some_and(|at| denied.binary_search(&at).is_err())
         });
         denied
     }

@@ -85,6 +85,23 @@ async fn a_rule_with_an_unknown_field_refuses_the_client() {
 }
 
 #[tokio::test]
+async fn a_queue_needs_the_permission_for_its_filter() {
+    let (node, _dir) = with_tokens().await;
+    for (rules, is_allowed) in [
+        (r#"{"topic":"$queue/#"}"#, false),
+        (r#"{"topic":"eq $queue/jobs"}"#, false),
+        (r#"{"topic":"$queue/#"},{"topic":"jobs","qos":0}"#, false),
+        (r#"{"topic":"jobs"}"#, true),
+    ] {
+        let mut worker = connect(&node, "worker", &format!(r#""acl":[{rules}]"#)).await;
+        let is_granted = may_subscribe(&mut worker, "$queue/jobs", QoS::AtLeastOnce).await;
+        assert_eq!(is_granted, is_allowed, "{rules}");
+        let has_subscribed = worker.unsubscribe("$queue/jobs").await == ReasonCode::Success;
+        assert_eq!(has_subscribed, is_allowed, "{rules}");
+    }
+}
+
+#[tokio::test]
 async fn a_deny_with_eq_or_a_placeholder_denies() {
     let (node, _dir) = with_tokens().await;
     let mut watcher = watcher(&node).await;

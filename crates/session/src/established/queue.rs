@@ -2,7 +2,7 @@
 //!
 //! Topics may also begin with it, so the filter `$queue/F` stands for two ordinary subscriptions:
 //! the literal one, and `$share/$queue/F`. The node knows only those, and the client gets one
-//! Reason Code for both.
+//! Reason Code for both. The filter needs its share group, but not its literal subscription.
 
 use magpie_codec::{ReasonCode, SubscriptionOptions, TopicFilter};
 
@@ -16,15 +16,19 @@ pub fn queue_group(filter: &TopicFilter) -> Option<TopicFilter> {
     TopicFilter::try_from(format!("$share/$queue/{rest}")).ok()
 }
 
-/// Whether this Reason Code of one of the two subscriptions refuses the whole filter. A client can
-/// do without one that it may never have, but after any other failure it would wait in vain.
+/// Whether two consecutive subscriptions are those of one `$queue/` filter.
+#[must_use]
+pub fn is_queue_pair(literal: &Subscription, group: &Subscription) -> bool {
+    queue_group(&literal.filter).is_some_and(|it| it == group.filter)
+}
+
+/// Whether this Reason Code of the literal subscription refuses the whole filter. A client can do
+/// without one that it may never have, but after any other failure it would wait in vain.
 #[must_use]
 pub fn refuses_queue(reason: ReasonCode) -> bool {
     let is_unavailable = matches!(
         reason,
-        ReasonCode::NotAuthorized
-            | ReasonCode::SharedSubscriptionsNotSupported
-            | ReasonCode::TopicFilterInvalid
+        ReasonCode::NotAuthorized | ReasonCode::TopicFilterInvalid
     );
     reason.is_error() && !is_unavailable
 }
@@ -56,7 +60,7 @@ impl Established {
         };
         let group = self.split_from(group);
         match group.and_then(|(group, _)| self.ask_for(group, options, id)) {
-            Err(reason) if refuses_queue(reason) => {
+            Err(reason) => {
                 if literal.is_ok() {
                     self.withdraw_asked(filter, earlier);
                 }
@@ -80,12 +84,11 @@ impl QueueGroups {
     /// Turns the Reason Codes of a SUBSCRIBE's subscriptions into those of its filters.
     pub(super) fn merge_subscribed(&self, reasons: Vec<ReasonCode>) -> Vec<ReasonCode> {
         self.merge(reasons, |literal, group| {
-            let is_unavailable = |reason: ReasonCode| reason.is_error() && !refuses_queue(reason);
-            match (is_unavailable(literal), is_unavailable(group)) {
-                (_, true) => literal,
-                (true, false) => group,
+            if group.is_error() || literal.is_error() && !refuses_queue(literal) {
+                group
+            } else {
                 // An error is above every granted QoS.
-                (false, false) => std::cmp::max_by_key(literal, group, |it| *it as u8),
+                std::cmp::max_by_key(literal, group, |it| *it as u8)
             }
         })
     }

@@ -255,7 +255,7 @@ fn a_queue_is_a_literal_subscription_and_a_share_group_with_one_reason_code() {
     for (literal, group, expected) in [
         (GrantedQoS2, GrantedQoS1, GrantedQoS2),
         (NotAuthorized, GrantedQoS1, GrantedQoS1),
-        (Success, NotAuthorized, Success),
+        (Success, NotAuthorized, NotAuthorized),
         (NotAuthorized, NotAuthorized, NotAuthorized),
         (GrantedQoS2, UnspecifiedError, UnspecifiedError),
         (NotAuthorized, UnspecifiedError, UnspecifiedError),
@@ -296,6 +296,16 @@ fn a_queue_without_room_for_its_group_takes_no_slot() {
     let granted = ReasonCode::GrantedQoS2;
     let outputs = driver.answer(ticket_of(&outputs), Answer::Subscribed(vec![granted; 2]));
     let expected = suback(1, &[granted, ReasonCode::QuotaExceeded, granted]);
+    assert_eq!(outputs, [Output::Send(expected)]);
+}
+
+#[test]
+fn a_queue_whose_group_is_invalid_is_refused() {
+    let mut driver = Driver::connected(ProtocolVersion::V5);
+    driver.connection.join_queues(true);
+    driver.connection.reserve_history(true);
+    let outputs = driver.packet(plain(1, &["$queue/$from/0/jobs"]));
+    let expected = suback(1, &[ReasonCode::SharedSubscriptionsNotSupported]);
     assert_eq!(outputs, [Output::Send(expected)]);
 }
 
