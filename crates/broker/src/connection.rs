@@ -35,6 +35,7 @@ mod share_pause;
 mod shared;
 mod subscription_change;
 mod timer;
+mod will;
 mod write_buffer;
 pub(crate) mod writer;
 
@@ -201,8 +202,10 @@ struct Waiters {
 /// How the connection ended.
 struct End {
     cause: CloseCause,
-    /// Decides whether the Will Message is published.
+    /// Decides whether the Will Message is published, unless the client `has_left`.
     close_kind: CloseKind,
+    /// The accepted client has sent a normal DISCONNECT.
+    has_left: bool,
     /// The final Session Expiry Interval, if the CONNECT was accepted.
     session_expiry_s: Option<u32>,
 }

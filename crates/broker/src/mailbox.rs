@@ -68,6 +68,8 @@ struct Contents {
     waits_for_deliveries: bool,
     /// The task is closing, and the mailbox accepts nothing more.
     closed: bool,
+    /// A PUBLISH to the topic of the client's will was discarded.
+    keeps_will: bool,
     /// The number of live [`PendingAppend`] guards.
     appends: u32,
     /// Present from a takeover or the close on.
@@ -99,6 +101,7 @@ impl Mailbox {
             waker: None,
             waits_for_deliveries: false,
             closed: false,
+            keeps_will: false,
             appends: 0,
             succession: None,
             watcher: None,

@@ -32,7 +32,7 @@ use bytes::Bytes;
 use magpie_cluster::{
     Cluster, Direct, DirectOutcome, Exception, Qos0Copies, RetainedWrite, Retry, Submitted,
 };
-use magpie_codec::{Message, PacketId, QoS, ReasonCode, Text};
+use magpie_codec::{Message, PacketId, QoS, ReasonCode, Text, TopicName};
 use magpie_inbox::SLICE_BYTES_MIN;
 use magpie_session::{Answer, Ticket};
 use magpie_state::partition::retry_digest;
@@ -97,6 +97,8 @@ pub(crate) struct Publisher {
     allows_keys: bool,
     /// Whether the cluster's data format (4 or later) stores senders.
     allows_senders: bool,
+    /// The topic of the client's Will Message.
+    pub(crate) will_topic: Option<TopicName>,
     /// The size of the records that the last burst has submitted.
     pub(crate) submitted_bytes: usize,
     /// Present if the client is a bridge from another cluster.
@@ -196,6 +198,7 @@ impl Publisher {
             user: None,
             allows_keys: false,
             allows_senders: false,
+            will_topic: None,
             submitted_bytes: 0,
             strict_order: None,
             timer: None,
@@ -469,6 +472,7 @@ impl Publisher {
         };
         match &outgoing.purpose {
             Purpose::Plain | Purpose::Amends(_) => {
+                batch.has_will_topic |= self.will_topic.as_ref() == Some(&outgoing.message.topic);
                 batch.records.push_publish(&head, &outgoing.message)
             }
             Purpose::Scheduled(delay) => {

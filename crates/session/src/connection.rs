@@ -5,6 +5,7 @@
 
 mod extensions;
 pub(crate) mod footprint;
+mod unread;
 
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
@@ -16,6 +17,7 @@ use magpie_codec::{
     PacketId, PacketType, ProtocolVersion, QoS, ReasonCode, Text, TopicFilter,
 };
 
+use self::unread::Remains;
 use crate::auth::fits;
 use crate::connect::Connecting;
 use crate::established::{Established, OUTPUTS_KEPT};
@@ -24,7 +26,7 @@ use crate::ticket::Subject;
 use crate::violation::Violation;
 use crate::{
     Answer, Barrier, CloseCause, Delivery, Eviction, Limits, Output, Session, SubscriptionChange,
-    SubscriptionState, Ticket, close, will,
+    SubscriptionState, Ticket, will,
 };
 
 /// The server side of one MQTT connection.
@@ -58,8 +60,6 @@ pub struct Connection {
     outputs: VecDeque<Output>,
     /// The driver has paused reading; see [`Self::set_reading_paused`].
     is_reading_paused: bool,
-    /// Once closed: whether CONNECT asked for a Session Expiry Interval above 0.
-    may_persist: bool,
     state: State,
 }
 
@@ -72,7 +72,8 @@ enum State {
     Established(Box<Established>),
     Closed {
         cause: CloseCause,
-        session: Option<Box<Session>>,
+        /// Present if the client was attached.
+        remains: Option<Box<Remains>>,
     },
 }
 
@@ -90,7 +91,6 @@ impl Connection {
             packet_bytes_max: None,
             outputs: VecDeque::new(),
             is_reading_paused: false,
-            may_persist: false,
             state: State::AwaitingConnect { deadline },
         }
     }
@@ -380,21 +380,6 @@ impl Connection {
         self.settle(Err(CloseCause::Lost), now);
     }
 
-    /// Handles a DISCONNECT that was waiting behind unprocessed packets when the node closed the
-    /// connection of an accepted client. Returns whether it discards the Will Message
-    /// [MQTT-3.14.4-3]. It may also change the expiry of the [session](Self::session).
-    pub fn handle_unread_disconnect(&mut self, disconnect: &Disconnect) -> bool {
-        let State::Closed {
-            session: Some(session),
-            ..
-        } = &mut self.state
-        else {
-            return false;
-        };
-        let cause = close::by_disconnect(disconnect, self.may_persist, &self.limits, session);
-        will::is_discarded_by(cause)
-    }
-
     /// Whether the client has sent DISCONNECT, and the connection stays open only for its pending
     /// subscription requests.
     pub fn has_disconnected(&self) -> bool {
@@ -430,13 +415,13 @@ impl Connection {
         }
         let closed = State::Closed {
             cause,
-            session: None,
+            remains: None,
         };
         let mut session_expiry_s = 0;
         let mut will_discarded = will::is_discarded_by(cause);
         // [MQTT-3.14.4-1], [MQTT-3.14.4-2], [MQTT-4.13.2-1], [MQTT-3.2.2-7], [MQTT-3.2.2-5 v3.1.1]: no packet follows this DISCONNECT or CONNACK, and
         // `Close` is the last output.
-        let session = match std::mem::replace(&mut self.state, closed) {
+        let remains = match std::mem::replace(&mut self.state, closed) {
             State::Established(established) => {
                 if established.is_greeting() {
                     // [MQTT-3.1.2-8]: the CONNECT was not accepted, so there is no Will Message.
@@ -445,12 +430,15 @@ impl Connection {
                 } else {
                     self.push_disconnect(cause, established.terms.problem_information);
                 }
-                self.may_persist = established.terms.session_expiry_asked_s > 0;
                 let mut session = established.session;
                 // Unbound deliveries were never sent, so the next connection starts them afresh.
                 session.inflight.remove_unbound();
                 session_expiry_s = session.expiry_s;
-                Some(Box::new(session))
+                Some(Box::new(Remains {
+                    session,
+                    aliases_in: established.aliases_in,
+                    may_persist: established.terms.session_expiry_asked_s > 0,
+                }))
             }
             State::Connecting(_) => {
                 self.push_refusal_of(cause);
@@ -466,7 +454,7 @@ impl Connection {
             }
             State::Closed { .. } => None,
         };
-        self.state = State::Closed { cause, session };
+        self.state = State::Closed { cause, remains };
         self.outputs.push_back(Output::Close {
             cause,
             will_discarded,
@@ -629,7 +617,7 @@ impl Connection {
     pub fn session(&self) -> Option<&Session> {
         match &self.state {
             State::Established(established) => Some(&established.session),
-            State::Closed { session, .. } => session.as_deref(),
+            State::Closed { remains, .. } => remains.as_ref().map(|it| &it.session),
             State::AwaitingConnect { .. } | State::Connecting(_) => None,
         }
     }
@@ -638,7 +626,7 @@ impl Connection {
     /// attached.
     pub fn into_session(self) -> Option<Box<Session>> {
         match self.state {
-            State::Closed { session, .. } => session,
+            State::Closed { remains, .. } => remains.map(|it| Box::new(it.session)),
             State::AwaitingConnect { .. } | State::Connecting(_) | State::Established(_) => None,
         }
     }

@@ -426,6 +426,10 @@ impl Permissions {
         !self.forbids_will(access)
     }
 
+    pub(crate) fn will_topic(&self) -> Option<&TopicName> {
+        self.will.as_ref().map(|(topic, ..)| topic)
+    }
+
     /// Whether the ACL now denies the Will Message.
     pub(crate) fn forbids_will(&mut self, access: &Access) -> bool {
         match self.will.clone() {

@@ -336,7 +336,12 @@ impl Driver {
         let (client, epoch) = (self.handle.client()?.clone(), self.handle.epoch()?);
         let session = self.persistent.as_ref().map(|it| it.incarnation);
         let deliverer = self.node.clients.deliverer(CACHE);
-        let publisher = Publisher::new(client, epoch, session, &self.handle, deliverer);
+        let mut publisher = Publisher::new(client, epoch, session, &self.handle, deliverer);
+        publisher.will_topic = self
+            .permissions
+            .as_ref()
+            .and_then(|it| it.will_topic())
+            .cloned();
         let user = self.permissions.as_ref().and_then(|it| it.username());
         Some(Box::new(publisher.with_user(user.cloned())))
     }

@@ -15,7 +15,7 @@ use super::publishing::Publishing;
 use crate::auth::credentials::{stored_certificates, stored_key};
 use crate::chats::publish::Claim;
 use crate::publish::check::{Check, Checked, replaced};
-use crate::publish::refusal::{Cause, HELD_BACK, Refusal};
+use crate::publish::refusal::{Cause, Refusal};
 use crate::publish::scheduled;
 use crate::publish::{Outgoing, Purpose};
 
@@ -161,7 +161,7 @@ impl Publishing<'_> {
                 self.publisher.hold_back();
                 Answer::PublishUnknown
             }
-            _ if is_held_back => HELD_BACK.answer(),
+            _ if is_held_back => self.held_back(&outgoing),
             None => return self.publish_checked(outgoing, now),
             Some(Checked::Allowed { payload, verified }) => {
                 if let Some(payload) = payload {

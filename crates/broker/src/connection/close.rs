@@ -13,13 +13,14 @@ use magpie_codec::ReasonCode;
 use magpie_failpoint::fail_point;
 use magpie_inbox::QueueLock;
 use magpie_session::{CloseCause, Eviction};
-use magpie_state::{ConnectionRecord, SessionProgress, Version};
+use magpie_state::{CloseKind, ConnectionRecord, SessionProgress, Version};
 use magpie_transport::Stream;
 use tokio::io::AsyncWriteExt;
 use tokio_util::io::poll_read_buf;
 use tracing::debug;
 
 use super::subscription_change::BackendChanges;
+use super::will::WillTopic;
 use super::write_buffer::WriteBuffer;
 use super::{Driver, End, buffer_pool, memory};
 use crate::config::CLOSE_TIMEOUT;
@@ -61,6 +62,10 @@ impl Driver {
             if self.is_costly_to_close() {
                 self.node.sessions.closing_turns.wait().await;
             }
+        }
+        // An eviction does not wait for the verdicts of the publish check.
+        for outgoing in self.subscribing.take_held() {
+            WillTopic::of(self.permissions.as_deref(), &self.handle).note_held(&outgoing);
         }
         self.submitting_qos2 = None;
         if let Some(waiters) = &mut self.waiters {
@@ -289,10 +294,20 @@ async fn leave(
             sessions.last_seen.note(handle);
         }
         fail_point!("detach", handle.about());
+        // No append is pending any more, so no further message can be discarded.
+        let keeps_will = handle.mailbox.keeps_will();
+        magpie_failpoint::case!(
+            "a discarded message keeps the will despite a DISCONNECT",
+            end.has_left && keeps_will
+        );
         let detach = Detach {
             client: client.clone(),
             epoch,
-            close_kind: end.close_kind,
+            close_kind: if end.has_left && !keeps_will {
+                CloseKind::Clean
+            } else {
+                end.close_kind
+            },
             session_expiry_s: end.session_expiry_s,
             last: last.map(Box::new),
             last_seen_ms: (stores_last_seen && handle.is_persistent()).then(|| handle.heard_ms()),

@@ -2,20 +2,20 @@
 //!
 //! A pause, a rate limit or a full queue stops reading. If the node then ends the connection, the
 //! client must not get a will for that. The packets before its DISCONNECT are dropped, and none of
-//! them was acknowledged.
+//! them was acknowledged. The will stays only if one of them is a PUBLISH to its topic: see `will`.
 
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use bytes::BytesMut;
-use magpie_codec::{Decoder, Disconnect, Oversized, Overtaking};
+use bytes::{Buf as _, BytesMut};
+use magpie_codec::{Decoder, Disconnect, Oversized, Overtaking, Packet};
 use magpie_session::{CloseCause, Connection, Session};
-use magpie_state::CloseKind;
 use magpie_transport::Stream;
 use tokio_util::io::poll_read_buf;
 
+use super::will::WillTopic;
 use super::{Driver, End, buffer_pool};
 
 /// The most bytes that are searched, in addition to one packet of the largest size.
@@ -32,6 +32,7 @@ pub(super) struct LookAhead<'a> {
     is_stalled: &'a mut bool,
     overtaking: &'a mut Option<Box<Overtaking>>,
     oversized: Option<&'a Oversized>,
+    will: WillTopic<'a>,
 }
 
 impl Driver {
@@ -44,6 +45,7 @@ impl Driver {
             is_stalled: &mut self.is_stalled,
             overtaking: &mut self.overtaking,
             oversized: self.oversized.as_deref(),
+            will: WillTopic::of(self.permissions.as_deref(), &self.handle),
         }
     }
 }
@@ -73,16 +75,36 @@ impl LookAhead<'_> {
         // After a timeout, the bytes that were read are still searched.
         let _ = tokio::time::timeout(REPORTED_WITHIN, reading).await;
         let disconnect = self.unread_disconnect();
-        *self.unread = BytesMut::new();
+        let unread = std::mem::take(self.unread);
         let Some(disconnect) = disconnect else {
             return false;
         };
         magpie_failpoint::case!("a DISCONNECT is found behind unprocessed packets");
-        if self.session.handle_unread_disconnect(&disconnect) {
-            end.close_kind = CloseKind::Clean;
+        end.has_left = self.session.handle_unread_disconnect(&disconnect);
+        if end.has_left && self.will.exists() {
+            self.discard_publishes(unread);
         }
         end.session_expiry_s = self.session.session().map(Session::expiry_s);
         true
+    }
+
+    /// Notes the topic of each PUBLISH that precedes the DISCONNECT in `unread`.
+    fn discard_publishes(&mut self, mut unread: BytesMut) {
+        unread.advance(self.oversized.map_or(0, Oversized::bytes_before_packet));
+        let mut decoder = self.decoder.clone();
+        decoder.limit_packet_bytes(usize::MAX);
+        loop {
+            match decoder.decode(&mut unread) {
+                Ok(Some(Packet::Publish(publish))) => {
+                    if let Some(topic) = self.session.discard_publish(publish) {
+                        self.will.note_discarded(&topic);
+                    }
+                }
+                // A malformed packet would have ended the connection.
+                Ok(Some(Packet::Disconnect(_)) | None) | Err(_) => return,
+                Ok(Some(_)) => {}
+            }
+        }
     }
 
     /// Whether an accepted client has sent DISCONNECT. The connection can continue afterwards.

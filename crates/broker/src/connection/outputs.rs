@@ -205,12 +205,15 @@ impl Driver {
                     permissions.is_some_and(|permissions| permissions.forbids_will(access));
                 self.end = Some(End {
                     cause,
-                    close_kind: match will_discarded || forbids_will {
+                    close_kind: if !self.is_accepted {
                         // The pending Will Message of the previous connection stays pending.
-                        _ if !self.is_accepted => CloseKind::Unused,
-                        true => CloseKind::Clean,
-                        false => CloseKind::Unclean,
+                        CloseKind::Unused
+                    } else if forbids_will {
+                        CloseKind::Clean
+                    } else {
+                        CloseKind::Unclean
                     },
+                    has_left: self.is_accepted && will_discarded,
                     session_expiry_s: self.is_accepted.then_some(session_expiry_s),
                 });
             }

@@ -6,6 +6,7 @@ use magpie_audit::What;
 use magpie_codec::{ProtocolVersion, ReasonCode};
 use magpie_session::{Answer, Connection};
 
+use super::will::WillTopic;
 use super::{Driver, Shared};
 use crate::auth::permissions::Permissions;
 use crate::chats::publish::Claim;
@@ -63,10 +64,18 @@ impl Publishing<'_> {
             order.deny();
         } else if let Some(ticket) = outgoing.ticket.filter(|_| order.is_refusing()) {
             magpie_failpoint::case!("an allowed message follows a refused one");
-            self.session.handle_answer(ticket, HELD_BACK.answer(), now);
+            let answer = self.held_back(outgoing);
+            self.session.handle_answer(ticket, answer, now);
             return false;
         }
         is_permitted
+    }
+
+    /// Discards a message that follows a refused one, and returns its answer.
+    #[cold]
+    pub(super) fn held_back(&self, outgoing: &Outgoing) -> Answer {
+        WillTopic::of(Some(self.permissions), self.handle).note_held(outgoing);
+        HELD_BACK.answer()
     }
 
     /// The part of [`may_publish`](Self::may_publish) that the ACL and the memberships decide.

@@ -18,6 +18,7 @@ use tokio_util::io::poll_read_buf;
 use super::buffer_pool;
 use super::memory::{self, Intake};
 use super::read_buffer::{COPIED_BYTES_MAX, ReadBuffer};
+use super::will::WillTopic;
 use super::{Driver, Opening, Pause};
 use crate::abandoned;
 use crate::limits::publish_rate::RateVerdict;
@@ -167,7 +168,7 @@ impl Driver {
                     self.note_packet(&packet, now);
                     if self.rate.is_some() && self.count_packet(&packet, unread - buffer.len(), now)
                     {
-                        return;
+                        return self.discard(packet);
                     }
                     self.session.handle_packet(packet, now);
                 }
@@ -187,6 +188,16 @@ impl Driver {
                 Err(error) => self.session.handle_decode_error(error, now),
             }
             self.drain(now);
+        }
+    }
+
+    /// Discards the PUBLISH for which the client is disconnected.
+    #[cold]
+    fn discard(&mut self, packet: Packet) {
+        if let Packet::Publish(publish) = packet
+            && let Some(topic) = self.session.discard_publish(publish)
+        {
+            WillTopic::of(self.permissions.as_deref(), &self.handle).note_discarded(&topic);
         }
     }
 

@@ -31,6 +31,7 @@ impl Mailbox {
             mailbox: Arc::clone(self),
             partition: PartitionId(0),
             tickets: Vec::new(),
+            has_will_topic: false,
             is_answered: false,
         }
     }
@@ -69,6 +70,16 @@ impl Mailbox {
         Poll::Pending
     }
 
+    /// Notes that a PUBLISH to the topic of the client's will was discarded.
+    pub(crate) fn keep_will(&self) {
+        self.contents.lock().keeps_will = true;
+    }
+
+    /// Whether the will is published despite a DISCONNECT. It is final once no append is pending.
+    pub(crate) fn keeps_will(&self) -> bool {
+        self.contents.lock().keeps_will
+    }
+
     fn end_append(&self, event: Option<MailboxEvent>) {
         let (waker, gone) = {
             let mut contents = self.contents.lock();
@@ -94,6 +105,8 @@ pub(crate) struct PendingAppend {
     /// The partition of the submission.
     partition: PartitionId,
     tickets: Vec<Ticket>,
+    /// The submission has a message to the topic of the client's will.
+    has_will_topic: bool,
     is_answered: bool,
 }
 
@@ -106,8 +119,21 @@ impl PendingAppend {
         append
     }
 
+    /// Sets whether the submission has a message to the topic of the client's will.
+    pub(crate) const fn with_will_topic(mut self, has_will_topic: bool) -> Self {
+        self.has_will_topic = has_will_topic;
+        self
+    }
+
     /// Posts the submission's outcome to the connection.
     pub(crate) fn answer(mut self, submitted: Submitted) {
+        // An open connection reports the refusal, so that its client can retry.
+        if self.has_will_topic
+            && matches!(submitted, Submitted::NotProposed)
+            && self.mailbox.contents.lock().closed
+        {
+            self.mailbox.keep_will();
+        }
         self.end(submitted);
     }
 
@@ -125,8 +151,12 @@ impl PendingAppend {
 
 impl Drop for PendingAppend {
     fn drop(&mut self) {
-        // A submission is dropped unanswered only when the node stops. Its outcome is then unknown.
+        // A submission is dropped unanswered only when the node stops, or when its connection
+        // closes before it is queued. The client gets no acknowledgement.
         if !self.is_answered {
+            if self.has_will_topic {
+                self.mailbox.keep_will();
+            }
             self.end(Submitted::Unknown);
         }
     }

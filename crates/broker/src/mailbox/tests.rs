@@ -221,6 +221,28 @@ fn a_dropped_submission_is_of_unknown_outcome() {
     ));
 }
 
+#[test]
+fn a_submission_to_the_wills_topic_keeps_the_will_if_it_is_discarded_silently() {
+    for (has_will_topic, is_closed, submitted, expected) in [
+        (true, true, None, true),
+        (true, true, Some(Submitted::NotProposed), true),
+        (true, false, Some(Submitted::NotProposed), false),
+        (true, true, Some(Submitted::Unknown), false),
+        (false, true, None, false),
+    ] {
+        let mailbox = mailbox(100, 1 << 20);
+        let append = mailbox.begin_append().with_will_topic(has_will_topic);
+        if is_closed {
+            mailbox.close();
+        }
+        match submitted {
+            Some(submitted) => append.answer(submitted),
+            None => drop(append),
+        }
+        assert_eq!(mailbox.keeps_will(), expected);
+    }
+}
+
 /// Tickets are made by a session only.
 fn ticket() -> Vec<Ticket> {
     use std::time::Instant;

@@ -20,6 +20,8 @@ pub(super) struct PartitionBatch {
     pub(super) partition: PartitionId,
     pub(super) records: EncodedRecords,
     pub(super) tickets: Vec<Ticket>,
+    /// One of the messages is for the topic of the client's will.
+    pub(super) has_will_topic: bool,
     /// Guards that make a SUBSCRIBE wait for the retained direct messages in this batch.
     pub(super) retaining: Vec<RetainedSlot>,
 }
@@ -30,6 +32,7 @@ impl PartitionBatch {
             partition,
             records: EncodedRecords::default(),
             tickets: Vec::new(),
+            has_will_topic: false,
             retaining: Vec::new(),
         }
     }
@@ -48,7 +51,8 @@ impl PartitionBatch {
     ) -> (PartitionId, Submission) {
         let append = mailbox
             .begin_append()
-            .with_tickets(self.partition, self.tickets);
+            .with_tickets(self.partition, self.tickets)
+            .with_will_topic(self.has_will_topic);
         let retaining = self.retaining;
         let submission = Submission {
             records: self.records,

@@ -224,8 +224,15 @@ impl TestClient {
     }
 
     pub(crate) async fn send(&mut self, packet: &Packet) {
+        self.send_all([packet.clone()]).await;
+    }
+
+    /// Sends the packets in one write.
+    pub(crate) async fn send_all(&mut self, packets: impl IntoIterator<Item = Packet>) {
         let mut bytes = BytesMut::new();
-        magpie_codec::encode(self.version, packet, None, &mut bytes).unwrap();
+        for packet in packets {
+            magpie_codec::encode(self.version, &packet, None, &mut bytes).unwrap();
+        }
         self.send_bytes(&bytes).await;
     }
 

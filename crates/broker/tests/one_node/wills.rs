@@ -1,11 +1,13 @@
 //! Wills: published when the partition of the client finds that they are due.
 
+use std::num::NonZeroU16;
 use std::time::{Duration, Instant};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use magpie_broker::RatePolicy;
 use magpie_codec::{
-    Disconnect, DisconnectProperties, Packet, ProtocolVersion, QoS, ReasonCode, TopicName, Will,
+    Disconnect, DisconnectProperties, Packet, PacketId, ProtocolVersion, Publish, QoS, ReasonCode,
+    TopicName, Will,
 };
 
 use crate::client::{Greeting, TestClient, message, text};
@@ -152,24 +154,41 @@ enum Ending {
     RateLimit,
 }
 
-/// Sends a message that takes the budget of minutes, `held` further ones, and DISCONNECT. Returns
-/// when the node has stopped reading.
-async fn disconnect_behind(client: &mut TestClient, held: usize, disconnect: Disconnect) {
-    let publish = || Packet::Publish(message("held", QoS::AtMostOnce, vec![0xe0; 15_000]));
-    let packets = [publish(), publish(), Packet::PingReq]
-        .into_iter()
-        .chain((0..held).map(|_| publish()))
-        .chain([Packet::Disconnect(disconnect)]);
-    let mut bytes = BytesMut::new();
-    for packet in packets {
-        magpie_codec::encode(ProtocolVersion::V5, &packet, None, &mut bytes).unwrap();
+fn large() -> Publish {
+    message("held", QoS::AtMostOnce, vec![0xe0; 15_000])
+}
+
+/// A message that sets Topic Alias 1 to `topic`, or else uses that alias.
+fn aliased(topic: Option<&'static str>) -> Publish {
+    Publish {
+        topic: topic.map(TopicName::from_static),
+        topic_alias: NonZeroU16::new(1),
+        ..message("unused", QoS::AtMostOnce, "")
     }
-    client.send_bytes(&bytes).await;
+}
+
+/// Sends `first`, a message that takes the budget of minutes, the `held` ones, and DISCONNECT.
+/// Returns when the node has stopped reading.
+async fn disconnect_behind(
+    client: &mut TestClient,
+    first: Option<Publish>,
+    held: Vec<Publish>,
+    disconnect: Disconnect,
+) {
+    let packets = (first
+        .into_iter()
+        .chain([large(), large()])
+        .map(Packet::Publish))
+    .chain([Packet::PingReq])
+    .chain(held.into_iter().map(Packet::Publish))
+    .chain([Packet::Disconnect(disconnect)]);
+    client.send_all(packets).await;
     // This is the PINGRESP that overtakes the messages, or the DISCONNECT for the rate limit.
     client.receive().await;
 }
 
-/// [MQTT-3.14.4-3], also if the DISCONNECT is still in the socket.
+/// [MQTT-3.14.4-3], also if the DISCONNECT is still in the socket. The will stays only if a PUBLISH
+/// to its topic is discarded.
 #[tokio::test]
 #[cfg_attr(target_os = "macos", ignore = "needs loopback to deliver at once")]
 async fn a_disconnect_behind_blocked_messages_counts_however_the_connection_ends() {
@@ -184,23 +203,43 @@ async fn a_disconnect_behind_blocked_messages_counts_however_the_connection_ends
         })
         .await;
         let (normal, with_its_will) = (ReasonCode::Success, ReasonCode::DisconnectWithWill);
+        let status = || Publish {
+            packet_id: PacketId::new(1),
+            ..message("will", QOS1, "offline")
+        };
+        let will_alias = || Some(aliased(Some("will")));
         let cases = [
-            ("near", 0, normal, None),
-            ("far", 3, normal, Some(0)),
-            ("asked-for", 0, with_its_will, None),
+            ("near", None, vec![], normal, None),
+            ("far", None, vec![large(); 3], normal, Some(0)),
+            (
+                "realiased",
+                will_alias(),
+                vec![aliased(Some("other")), aliased(None)],
+                normal,
+                None,
+            ),
+            ("asked-for", None, vec![], with_its_will, None),
+            ("discarded", None, vec![large(), status()], normal, None),
+            (
+                "aliased",
+                will_alias(),
+                vec![aliased(None)],
+                normal,
+                Some(0),
+            ),
         ];
         // A drain closes every client, so the reader is offline meanwhile.
         let mut reader = TestClient::begin(node.address, "reader").await;
         reader.subscribe("will", QOS1).await;
         reader.disconnect(normal, None).await;
         let mut clients = Vec::new();
-        for (id, held, reason, session_expiry_interval_s) in cases {
+        for (id, first, held, reason, session_expiry_interval_s) in cases.clone() {
             let (mut client, _) = TestClient::greet(node.address, id, with_will(id, 0)).await;
             let properties = Some(Box::new(DisconnectProperties {
                 session_expiry_interval_s,
                 ..DisconnectProperties::default()
             }));
-            disconnect_behind(&mut client, held, Disconnect { reason, properties }).await;
+            disconnect_behind(&mut client, first, held, Disconnect { reason, properties }).await;
             clients.push(client);
             if ending == Kick {
                 assert!(
@@ -216,13 +255,54 @@ async fn a_disconnect_behind_blocked_messages_counts_however_the_connection_ends
             node.node.listen().unwrap();
         }
         let address = node.node.listening().mqtt.unwrap();
-        for (id, _, _, expiry_s) in cases {
+        for (id, .., expiry_s) in cases {
             let (_, connack) = TestClient::greet(address, id, Greeting::durable()).await;
             let is_kept = expiry_s.is_none();
             assert_eq!(connack.session_present, is_kept, "{ending:?}, {id}");
         }
         let mut reader = TestClient::resume(address, "reader").await;
-        assert_eq!(text(&reader.next().await), "asked-for", "{ending:?}");
+        let mut wills = reader.next_payloads(3).await;
+        wills.sort();
+        assert_eq!(wills, ["aliased", "asked-for", "discarded"], "{ending:?}");
         reader.hears_nothing().await;
     }
+}
+
+/// The last message is discarded after it was decoded: it exceeds the rate, or follows a refusal.
+#[tokio::test]
+#[cfg_attr(target_os = "macos", ignore = "needs loopback to deliver at once")]
+async fn a_will_replaces_a_last_message_that_is_read_but_not_processed() {
+    let node = TestNode::start_with(|config| {
+        config.session.topic_levels = 2;
+        config.session.publish_bytes_rate.0 = 50;
+        config.session.publish_rate_policy = RatePolicy::Disconnect;
+    })
+    .await;
+    let mut reader = reader(&node).await;
+    let long = "x".repeat(45);
+    for (id, messages, expected) in [
+        ("processed", &[("will", "offline")][..], "offline"),
+        (
+            "held-back",
+            &[("a", ""), ("a/b/c", ""), ("will", "offline")],
+            "held-back",
+        ),
+        ("too-fast", &[("a", &*long), ("will", &*long)], "too-fast"),
+    ] {
+        let greeting = Greeting {
+            version: ProtocolVersion::V3_1_1,
+            ..with_will(id, 0)
+        };
+        let (mut client, _) = TestClient::greet(node.address, id, greeting).await;
+        let packets = (1..).zip(messages).map(|(number, (topic, payload))| {
+            Packet::Publish(Publish {
+                packet_id: PacketId::new(number),
+                ..message(topic, QOS1, payload.to_string())
+            })
+        });
+        let disconnect = Packet::Disconnect(Disconnect::default());
+        client.send_all(packets.chain([disconnect])).await;
+        assert_eq!(text(&reader.next().await), expected);
+    }
+    reader.hears_nothing().await;
 }
