@@ -267,6 +267,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Several devices use one client id on {{ $labels.instance }}, and keep disconnecting each other. Run magpie ctl alarms to list the ids"
+      - alert: MagpieOverLimitResends
+        expr: sum by (job, instance) (rate(magpie_over_limit_resends_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps disconnecting MQTT 3 clients that resend a message over a limit. Run magpie ctl alarms to list the clients, topics and limits"
       - alert: MagpieConnectionsRefused
         expr: >-
           sum by (job, instance) (rate(magpie_connections_refused_total{reason="connection_limit"}[5m])) > 0

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, UNIX_EPOCH};
 
 use magpie_access::ApiKey;
+use magpie_broker::Resender;
 use magpie_cluster::{ForeignSeed, GroupStatus, Readiness, Status};
 use magpie_state::ClientId;
 use parking_lot::Mutex;
@@ -266,14 +267,29 @@ pub(crate) fn of_conflicts(node: &str, clients: &[ClientId]) -> Option<Alarm> {
     Some(Alarm::about_node(node, kind, Severity::Warning, text))
 }
 
+/// The alarm for a node's MQTT 3 clients that keep resending a message over a limit, if it has any.
+pub(crate) fn of_resenders(node: &str, resenders: &[Resender]) -> Option<Alarm> {
+    let describe = |it: &Resender| format!("{:?} to {:?}: {}", &*it.client.0, it.topic, it.why);
+    let text = format!(
+        "keeps disconnecting MQTT 3 clients that resend a message over a limit ({}): raise the limit, or fix the client. To discard such messages, set session.mqtt3_over_limit = \"drop\" and run magpie ctl reload",
+        first_of(resenders, describe)?.join("; ")
+    );
+    let kind = Kind::OverLimitResends;
+    Some(Alarm::about_node(node, kind, Severity::Warning, text))
+}
+
 /// Quotes the first client ids, and counts the others; `None` if there are none.
 fn names_of(clients: &[ClientId]) -> Option<String> {
-    let names = clients.iter().take(NAMED_MAX);
-    let mut names: Vec<_> = names.map(|client| format!("{:?}", &*client.0)).collect();
-    if clients.len() > NAMED_MAX {
-        names.push(format!("and {} more", clients.len() - NAMED_MAX));
+    Some(first_of(clients, |client| format!("{:?}", &*client.0))?.join(", "))
+}
+
+/// Describes the first items, and counts the others; `None` if there are none.
+fn first_of<T>(items: &[T], describe: impl Fn(&T) -> String) -> Option<Vec<String>> {
+    let mut names = Vec::from_iter(items.iter().take(NAMED_MAX).map(describe));
+    if items.len() > NAMED_MAX {
+        names.push(format!("and {} more", items.len() - NAMED_MAX));
     }
-    (!names.is_empty()).then(|| names.join(", "))
+    (!names.is_empty()).then_some(names)
 }
 
 /// The alarm for an API key that expires soon. Its text does not depend on the node's clock, so that the nodes' alarms are equal.

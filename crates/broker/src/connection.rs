@@ -23,6 +23,7 @@ mod memory;
 mod notices;
 mod opening;
 mod outputs;
+mod over_limit;
 mod oversized;
 mod pacing;
 mod pause;

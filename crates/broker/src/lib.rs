@@ -42,6 +42,7 @@ pub use delivery::samplers::{Sampled, TopicSample};
 pub use delivery::subscribers::SubscriptionInfo;
 pub use handle::ClientInfo;
 pub use latency::{Distribution, Latencies};
+pub use limits::over_limit::{OverLimitPolicy, Resender};
 pub use limits::publish_rate::{BytesCount, RatePolicy};
 pub use limits::session::SessionConfig;
 pub use magpie_auth::{AnonymousAccess, CertificateDetails, Login};

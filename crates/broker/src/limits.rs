@@ -5,8 +5,10 @@
 pub(crate) mod closing_turns;
 pub(crate) mod connect_rate;
 pub(crate) mod dropped_publishes;
+pub(crate) mod over_limit;
 pub(crate) mod publish_rate;
 mod recent_buckets;
+pub(crate) mod repeats;
 pub(crate) mod session;
 pub(crate) mod slots;
 pub(crate) mod spent_budgets;

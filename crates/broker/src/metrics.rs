@@ -425,7 +425,11 @@ fn describe() {
     );
     describe_counter!(
         "magpie_publishes_dropped_total",
-        "Messages of MQTT 3.1 and 3.1.1 clients that exceeded a limit and were acknowledged and dropped, by reason."
+        "Messages of MQTT 3.1 and 3.1.1 clients that exceeded a limit and were dropped, by reason: at QoS 0, on a forbidden topic, or because session.mqtt3_over_limit is drop."
+    );
+    describe_counter!(
+        "magpie_over_limit_resends_total",
+        "Messages over a limit that an MQTT 3.1 or 3.1.1 client sent again after this node had disconnected it for one to the same topic."
     );
     describe_counter!(
         "magpie_publish_rate_exceeded_total",

@@ -39,6 +39,7 @@ use crate::handle::ClientInfo;
 use crate::latency::Latencies;
 use crate::limits::closing_turns::ClosingTurns;
 use crate::limits::dropped_publishes::DroppedPublishes;
+use crate::limits::over_limit::{OverLimitPolicy, Resender, Resends};
 use crate::limits::spent_budgets::SpentBudgets;
 use crate::limits::startups::Startups;
 use crate::listener::{self, Acceptor, ticket_sharing};
@@ -193,8 +194,8 @@ impl Node {
         self.0.shared.checker.reload()
     }
 
-    /// Applies the cluster-wide settings and the rate limits of `config`. Its other values must be
-    /// those of the start.
+    /// Applies the cluster-wide settings of `config`, and those that a reload can change. Its other
+    /// values must be those of the start.
     pub fn reconfigure(&self, config: &Config) {
         let shared = &self.0.shared;
         shared.checker.reconfigure(config);
@@ -519,6 +520,16 @@ impl Node {
         self.0.shared.sessions.conflicts.clients(now)
     }
 
+    /// Some of the MQTT 3 clients that this node keeps disconnecting for a message over a limit.
+    #[must_use]
+    pub fn resenders(&self) -> Vec<Resender> {
+        let shared = &self.0.shared;
+        match shared.current.get().session.mqtt3_over_limit {
+            OverLimitPolicy::Close => shared.resends.resenders(Instant::now().into_std()),
+            OverLimitPolicy::Drop => Vec::new(),
+        }
+    }
+
     /// The reader of message history.
     #[must_use]
     pub fn history(&self) -> &Reader {
@@ -594,6 +605,7 @@ fn build_shared(
         tracker: Arc::new(ProgressTracker::new(cluster.partitions())),
         coarse_timers: Arc::new(CoarseTimers::new(std::time::Instant::now())),
         dropped_publishes: DroppedPublishes::register(),
+        resends: Resends::register(),
         spent_budgets: SpentBudgets::default(),
         has_ignored_retain: AtomicBool::new(false),
         refuses_clients: AtomicBool::new(false),

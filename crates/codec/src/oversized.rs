@@ -1,7 +1,7 @@
 //! Skips an oversized PUBLISH from a client that cannot know the size limit.
 //!
-//! MQTT 5 announces the Maximum Packet Size, so a client that exceeds it is disconnected. An MQTT 3 client would reconnect and resend the same message
-//! forever. Its packet is therefore skipped without being buffered, and can then be acknowledged.
+//! MQTT 5 announces the Maximum Packet Size, so a client that exceeds it is disconnected. An MQTT 3 client's packet is skipped without being buffered
+//! instead, so that the server can name its topic, and can choose between closing the connection and dropping the message.
 
 use bytes::{Buf, Bytes, BytesMut};
 

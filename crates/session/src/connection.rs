@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use magpie_codec::{
     ConnAck, ConnAckProperties, Connect, DecodeError, Disconnect, DisconnectProperties, Packet,
-    PacketId, PacketType, ProtocolVersion, QoS, ReasonCode, Text, TopicFilter,
+    PacketType, PassedOver, ProtocolVersion, QoS, ReasonCode, Text, TopicFilter,
 };
 
 use self::unread::Remains;
@@ -118,13 +118,19 @@ impl Connection {
         self.settle(result, now);
     }
 
-    /// Acknowledges a PUBLISH that the driver skipped because it exceeds the size limit, which MQTT 3 cannot announce to the client. The precondition
-    /// is that of [`handle_packet`](Self::handle_packet).
-    pub fn handle_oversized(&mut self, qos: QoS, packet_id: Option<PacketId>, now: Instant) {
+    /// Handles a PUBLISH that the driver skipped because it exceeds the size limit, which MQTT 3
+    /// cannot announce to the client. The result is an [`Output::OverLimit`]. Call it only while
+    /// [`wants_packets`](Self::wants_packets) is true.
+    pub fn handle_oversized(&mut self, publish: PassedOver, now: Instant) {
         if let State::Established(established) = &mut self.state {
-            let outputs = &mut self.outputs;
-            let reason = ReasonCode::PacketTooLarge;
-            let result = established.drop_publish(qos, packet_id, reason, now, outputs);
+            let result = established.report_over_limit(
+                publish.qos,
+                publish.packet_id,
+                publish.topic,
+                ReasonCode::PacketTooLarge,
+                now,
+                &mut self.outputs,
+            );
             self.settle(result, now);
         }
     }

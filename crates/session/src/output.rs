@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use magpie_codec::{
     Message, Packet, PacketId, ProtocolVersion, PublishHeader, QoS, ReasonCode,
-    SubscriptionOptions, Text, TopicFilter, Will,
+    SubscriptionOptions, Text, TopicFilter, TopicName, Will,
 };
 
 use crate::{CloseCause, Ticket, Token};
@@ -67,6 +67,20 @@ pub enum Output {
         answered_as: Option<PacketId>,
         /// The message.
         message: Arc<Message>,
+    },
+    /// An MQTT 3 client has sent a PUBLISH that exceeds a limit, which its protocol can neither
+    /// announce nor report. Answer: [`Answer::Published`](crate::Answer::Published), with `Ok` to
+    /// acknowledge the dropped message, or with `Err` to close the connection once the earlier
+    /// messages are acknowledged.
+    OverLimit {
+        /// The ticket to return with the answer. `None` at QoS 0, which has no answer.
+        ticket: Option<Ticket>,
+        /// The QoS that the client chose.
+        qos: QoS,
+        /// The Topic Name.
+        topic: TopicName,
+        /// Packet Too Large, or Topic Name Invalid for too many levels.
+        reason: ReasonCode,
     },
     /// The client has released this QoS 2 Packet Identifier, so a later PUBLISH with it is a new message. Answer:
     /// [`Answer::Released`](crate::Answer::Released). This is requested only for persistent or resumed sessions; the ids of other sessions end with the
@@ -228,9 +242,6 @@ pub enum Note {
     RetainIgnored,
     /// An MQTT 3 client set Will Retain, but retaining is not available. The Will Message will be published without the flag.
     WillRetainIgnored,
-    /// A PUBLISH from an MQTT 3 client can never be accepted. It was acknowledged and dropped, because MQTT 3 has no other way to stop the client from
-    /// resending it.
-    PublishDropped(ReasonCode),
     /// An initial subscription was refused. The client is accepted without it.
     SubscriptionRefused(ReasonCode),
     /// A `$queue/` filter joins no share group, because the cluster has not enabled that yet.

@@ -249,7 +249,7 @@ pub(crate) fn ticket_of(outputs: &[Output]) -> Ticket {
 
 pub(crate) fn ticket_in(output: &Output) -> Option<Ticket> {
     match output {
-        Output::Publish { ticket, .. } => *ticket,
+        Output::Publish { ticket, .. } | Output::OverLimit { ticket, .. } => *ticket,
         Output::Authenticate { ticket, .. }
         | Output::AuthenticateOn { ticket, .. }
         | Output::Attach { ticket, .. }

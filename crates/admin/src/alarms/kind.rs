@@ -52,6 +52,7 @@ pub(crate) enum Kind {
     NodeNotReady,
     NodeSlow,
     NodeUnreachable,
+    OverLimitResends,
     PartitionNoLeader,
     PayloadFileDamaged,
     PublishCheckFailing,

@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 pub use crate::alarms::{Alarm, Severity};
 use crate::alarms::{
     Counts, Kind, of_access_limits, of_api_key, of_conflicts, of_files, of_history, of_memory,
-    of_node, of_settings, of_sinks, of_slow_node, of_stalled_members, of_time, of_unfit_replicas,
+    of_node, of_resenders, of_settings, of_sinks, of_slow_node, of_stalled_members, of_time,
+    of_unfit_replicas,
 };
 use crate::error::ApiError;
 use crate::metrics::memory::MemoryUse;
@@ -93,6 +94,7 @@ impl PeerQuery for AlarmsQuery {
                 &node.stalled_members(),
             ));
             alarms.extend(of_conflicts(&status.node_name, &node.conflicting_clients()));
+            alarms.extend(of_resenders(&status.node_name, &node.resenders()));
         }
         Ok(alarms)
     }

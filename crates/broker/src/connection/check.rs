@@ -14,6 +14,7 @@ use super::Driver;
 use super::publishing::Publishing;
 use crate::auth::credentials::{stored_certificates, stored_key};
 use crate::chats::publish::Claim;
+use crate::limits::over_limit::Limit;
 use crate::publish::check::{Check, Checked, replaced};
 use crate::publish::refusal::{Cause, Refusal};
 use crate::publish::scheduled;
@@ -67,12 +68,10 @@ impl Publishing<'_> {
             self.audit(why, outgoing);
         }
         let answer = match (cause.is_permanent(), is_v5) {
-            // MQTT 3 has no negative acknowledgement, and a client would retry for ever after a close.
+            // The other permanent refusals concern properties, which MQTT 3 does not have.
             (true, false) => {
-                if let Some(client) = self.handle.client() {
-                    self.node.dropped_publishes.note_delay(client, why);
-                }
-                Answer::Published(Ok(ReasonCode::Success))
+                let topic = &outgoing.message.topic;
+                return self.refuse_over_limit(outgoing.ticket, topic, Limit::Delay(why), now);
             }
             (true, true) if outgoing.ticket.is_none() => {
                 return self.session.handle_violation(cause.reason(), why, now);

@@ -6,6 +6,7 @@ use magpie_codec::ReasonCode;
 use magpie_session::{CloseCause, Connection, Eviction};
 
 use super::Driver;
+use super::publishing::Publishing;
 use crate::auth::access::Access;
 use crate::handle::Handle;
 
@@ -23,6 +24,16 @@ impl Driver {
             access: &self.node.access,
             handle: &self.handle,
             session: &self.session,
+        }
+    }
+}
+
+impl Publishing<'_> {
+    pub(super) fn notices(&self) -> Notices<'_> {
+        Notices {
+            access: &self.node.access,
+            handle: self.handle,
+            session: self.session,
         }
     }
 }
@@ -51,6 +62,11 @@ impl Notices<'_> {
             let why = "$delayed/ needs cluster.delayed: the message is published at once, to this literal topic";
             self.notice(What::Publish, why, Some(topic));
         }
+    }
+
+    /// Logs the limit and the topic of a message for which an MQTT 3 client is disconnected.
+    pub(super) fn refused_message(&self, why: &'static str, topic: &str) {
+        self.notice(What::Publish, why, Some(topic));
     }
 
     /// Logs why a subscription does less than its client probably expects.

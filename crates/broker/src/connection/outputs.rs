@@ -114,6 +114,17 @@ impl Driver {
                     publishing.accept(outgoing, is_scheduled, now);
                 }
             }
+            Output::OverLimit {
+                ticket,
+                qos,
+                topic,
+                reason,
+            } => {
+                self.ensure_publisher();
+                if let Some(mut publishing) = self.publishing() {
+                    publishing.handle_over_limit(ticket, qos, &topic, reason, now);
+                }
+            }
             Output::Release {
                 ticket,
                 packet_id,
@@ -298,11 +309,6 @@ impl Driver {
     fn count_note(&self, note: Note) {
         match note {
             Note::RetainIgnored | Note::WillRetainIgnored => self.node.note_retain_ignored(),
-            Note::PublishDropped(reason) => {
-                if let Some(client) = self.handle.client() {
-                    self.node.dropped_publishes.note(client, reason);
-                }
-            }
             Note::SubscriptionRefused(reason) => self.notices().refused_subscription(reason),
             Note::QueueNeedsUpgrade => self.notices().hint_at_subscription(
                 "$queue/ joins no share group before data format 8, and matches only literal topics: run `magpie ctl upgrade` once all nodes have this release",

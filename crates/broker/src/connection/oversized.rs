@@ -17,7 +17,7 @@ impl Driver {
         self.oversized.is_some()
     }
 
-    /// Discards the received part of the packet, and acknowledges the packet when it is complete. Returns false while more of it is expected.
+    /// Discards the received part of the packet, and passes it to the session when it is complete. Returns false while more of it is expected.
     pub(super) fn pass_over(&mut self, buffer: &mut BytesMut, now: Instant) -> bool {
         let Some(oversized) = &mut self.oversized else {
             return true;
@@ -33,19 +33,18 @@ impl Driver {
         };
         self.oversized = None;
         match publish {
-            Ok(publish) => self.drop_oversized(&publish, now),
+            Ok(publish) => self.finish_oversized(publish, now),
             Err(error) => self.session.handle_decode_error(error, now),
         }
         self.drain(now);
         true
     }
 
-    fn drop_oversized(&mut self, publish: &PassedOver, now: Instant) {
+    fn finish_oversized(&mut self, publish: PassedOver, now: Instant) {
         self.received.count(publish.qos, publish.packet_bytes);
         if self.is_too_fast(1, publish.packet_bytes, now) {
             return;
         }
-        self.session
-            .handle_oversized(publish.qos, publish.packet_id, now);
+        self.session.handle_oversized(publish, now);
     }
 }

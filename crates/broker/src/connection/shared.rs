@@ -18,6 +18,7 @@ use crate::delivery::progress::ProgressTracker;
 use crate::delivery::share_groups::ShareGroups;
 use crate::handle::Handle;
 use crate::limits::dropped_publishes::DroppedPublishes;
+use crate::limits::over_limit::Resends;
 use crate::limits::spent_budgets::SpentBudgets;
 use crate::memory::Memory;
 use crate::metrics::Metrics;
@@ -48,6 +49,7 @@ pub(crate) struct Shared {
     pub(crate) replays: Arc<PageReader>,
     pub(crate) coarse_timers: Arc<CoarseTimers>,
     pub(crate) dropped_publishes: DroppedPublishes,
+    pub(crate) resends: Resends,
     pub(crate) spent_budgets: SpentBudgets,
     pub(crate) has_ignored_retain: AtomicBool,
     /// Set from the start of a drain until the node listens again. Connections that were accepted earlier must not attach.

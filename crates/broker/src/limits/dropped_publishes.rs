@@ -1,15 +1,16 @@
-//! Reports messages of MQTT 3.1 and 3.1.1 clients that exceed a limit and can never be accepted.
+//! Reports messages of MQTT 3.1 and 3.1.1 clients that exceed a limit and are dropped.
 //!
-//! Those versions have no negative acknowledgement, so the session acknowledges and drops such a message. Only the operator can find out, through the
-//! metric and the log line here.
+//! That happens at QoS 0, to a forbidden message, and if `session.mqtt3_over_limit` says so. Only the
+//! operator can find out, through the metric and the log line here.
 
 use std::collections::HashSet;
 
-use magpie_codec::ReasonCode;
 use magpie_state::ClientId;
 use metrics::{Counter, counter};
 use parking_lot::Mutex;
 use tracing::info;
+
+use super::over_limit::Limit;
 
 /// The number of logged clients that are remembered. Beyond it, a client may be logged again.
 const CLIENTS_MAX: usize = 1024;
@@ -33,30 +34,19 @@ impl DroppedPublishes {
         }
     }
 
-    pub(crate) fn note(&self, client: &ClientId, reason: ReasonCode) {
-        let why = if reason == ReasonCode::PacketTooLarge {
-            self.too_large.increment(1);
-            "larger than session.max_packet_size"
-        } else {
-            self.invalid_topic.increment(1);
-            "its topic has more levels than session.topic_levels"
+    pub(crate) fn note(&self, client: &ClientId, limit: Limit) {
+        let counter = match limit {
+            Limit::PacketSize | Limit::OwnPacketSize => &self.too_large,
+            Limit::TopicLevels => &self.invalid_topic,
+            Limit::Delay(_) => &self.invalid_delay,
         };
-        self.log(client, why);
-    }
-
-    /// Counts a message to `$delayed/`.
-    pub(crate) fn note_delay(&self, client: &ClientId, why: &str) {
-        self.invalid_delay.increment(1);
-        self.log(client, why);
-    }
-
-    fn log(&self, client: &ClientId, why: &str) {
+        counter.increment(1);
         if self.is_new(client) {
             // `?` escapes control characters, so that a client id cannot send commands to a terminal.
             info!(
                 client = ?client.0,
-                why,
-                "a message was acknowledged and dropped, because MQTT 3.1 and 3.1.1 cannot refuse one; further drops for this client are only counted"
+                why = limit.why(),
+                "a message was dropped, because MQTT 3.1 and 3.1.1 cannot refuse one; further drops for this client are only counted"
             );
         }
     }

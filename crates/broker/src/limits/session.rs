@@ -8,6 +8,7 @@ use magpie_config::Problem;
 use magpie_session::Limits;
 use serde::{Deserialize, Serialize};
 
+use crate::limits::over_limit::OverLimitPolicy;
 use crate::limits::publish_rate::{BytesCount, PublishRate, RatePolicy};
 
 /// A SUBSCRIBE with up to this many filters gets a SUBACK, even if some of them are refused.
@@ -86,6 +87,11 @@ pub struct SessionConfig {
     pub copy_per_subscription_id: bool,
     /// The most levels in a Topic Name or Topic Filter, 1 to 128. Default 128.
     pub topic_levels: u16,
+    /// The action when an MQTT 3.1 or 3.1.1 message of QoS 1 or 2 is too large, has too many topic
+    /// levels, or has an invalid delay: `close` disconnects the client without an acknowledgement, so
+    /// that it keeps the message; `drop` acknowledges and drops the message, which frees a client that
+    /// keeps resending it. Default close.
+    pub mqtt3_over_limit: OverLimitPolicy,
     /// Whether to validate payloads that an MQTT 5 client marks as UTF-8. An invalid QoS 1 or 2 PUBLISH, or a CONNECT with an invalid Will Message,
     /// is refused with 0x99; an invalid QoS 0 PUBLISH closes the connection. Default false.
     pub check_payload_format: bool,
@@ -119,6 +125,7 @@ impl Default for SessionConfig {
             publish_rate_policy: RatePolicy::Throttle,
             copy_per_subscription_id: true,
             topic_levels: limits.topic_levels_max,
+            mqtt3_over_limit: OverLimitPolicy::Close,
             check_payload_format: false,
             server_reference: None,
             response_information: None,

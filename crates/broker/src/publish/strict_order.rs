@@ -1,7 +1,7 @@
 //! For a bridge from another cluster, no message is accepted after one that was refused and will be sent again.
 //!
 //! The bridge can then keep many messages of a topic in flight, and none overtakes another. It reconnects after a refusal. The same
-//! holds for the last moments of any connection that a failed publish check is about to close.
+//! holds for the last moments of any connection that a failed publish check or a limit is about to close.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 /// The refusals on one connection.
 #[derive(Debug, Default)]
 pub(crate) struct StrictOrder {
-    /// The ACL has denied a message. Those before it are still submitted.
+    /// The ACL has denied a message, or it exceeds a limit. Those before it are still submitted.
     is_denied: AtomicBool,
     /// A message was refused when its turn came. Those that are queued behind it are refused too.
     is_held_back: AtomicBool,

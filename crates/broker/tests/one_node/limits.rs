@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use magpie_broker::OverLimitPolicy;
 use magpie_codec::{
     Ack, Packet, PacketId, ProtocolVersion, Publish, QoS, ReasonCode, SubscriptionOptions, Text,
 };
@@ -52,23 +53,90 @@ async fn one_session_more_than_there_may_be_is_refused_and_resuming_works() {
     TestClient::begin(node.address, "third").await;
 }
 
-/// [MQTT-3.3.5-2 v3.1.1]: a client that was told of no limit would connect and send it again, for ever.
-#[tokio::test]
-async fn a_message_that_is_too_large_is_taken_from_older_clients_and_dropped() {
-    let node = TestNode::start_with(|config| {
-        config.session.max_packet_size = bytesize::ByteSize::kib(10);
-    })
-    .await;
-    let older = Greeting {
+fn mqtt3() -> Greeting {
+    Greeting {
         version: ProtocolVersion::V3_1_1,
         ..Greeting::default()
+    }
+}
+
+/// A node with small limits, and for each limit a topic, a payload and a word of the alarm.
+async fn with_limits(
+    policy: OverLimitPolicy,
+) -> (TestNode, [(&'static str, Vec<u8>, &'static str); 3]) {
+    let node = TestNode::start_limited(
+        |cluster| cluster.settings.get_mut().delayed = true,
+        |config| {
+            config.session.max_packet_size = bytesize::ByteSize::kib(10);
+            config.listener.allow_anonymous = Some(true);
+            config.session.topic_levels = 3;
+            config.session.mqtt3_over_limit = policy;
+        },
+    )
+    .await;
+    let messages = [
+        ("a", vec![b'x'; 200_000], "session.max_packet_size"),
+        ("a/b/c/d", Vec::new(), "session.topic_levels"),
+        ("$delayed/soon/a", Vec::new(), "$delayed/SECONDS/TOPIC"),
+    ];
+    (node, messages)
+}
+
+/// [MQTT-3.3.5-2 v3.1.1]
+#[tokio::test]
+async fn a_message_over_a_limit_closes_an_mqtt_3_connection_in_its_turn() {
+    let (node, messages) = with_limits(OverLimitPolicy::default()).await;
+    node.allow("a/#").await;
+    let mut reader = TestClient::connect(node.address, "reader").await;
+    reader.subscribe("a/#", QOS1).await;
+    let numbered = |number, publish| {
+        let packet_id = PacketId::new(number);
+        Packet::Publish(Publish {
+            packet_id,
+            ..publish
+        })
     };
-    let (mut client, _) = TestClient::greet(node.address, "older", older).await;
-    client.subscribe("a", QOS2).await;
-    for qos in [QoS::AtMostOnce, QOS1, QOS2] {
-        client.publish("a", qos, vec![b'x'; 1_000_000]).await;
-        client.publish("a", qos, "small").await;
-        assert_eq!(text(&client.next().await), "small");
+    // The node assigns a new client id to each connection of the last client.
+    for (id, (topic, payload, limit)) in ["camera", "meter", ""].into_iter().zip(messages) {
+        for (qos, is_resent) in [(QOS1, false), (QOS2, true)] {
+            let (mut client, _) = TestClient::greet(node.address, id, mqtt3()).await;
+            client
+                .publish(topic, QoS::AtMostOnce, payload.clone())
+                .await;
+            client.publish("forbidden", qos, vec![b'x'; 20_000]).await;
+            client
+                .send_all([
+                    numbered(11, message("a", QOS1, "earlier")),
+                    numbered(12, message(topic, qos, payload.clone())),
+                    numbered(13, message("a", QOS1, "later")),
+                ])
+                .await;
+            let earlier = Ack::new(PacketId::new(11).unwrap(), ReasonCode::Success);
+            assert_eq!(client.try_receive().await, Some(Packet::PubAck(earlier)));
+            assert_eq!(client.try_receive().await, None);
+            assert_eq!(text(&reader.next().await), "earlier");
+            let resenders = node.node.resenders();
+            let is_named = resenders.iter().any(|it| {
+                it.client.0.starts_with(id) && it.topic == topic && it.why.contains(limit)
+            });
+            assert_eq!(is_named, is_resent, "{resenders:?}");
+        }
+    }
+    reader.hears_nothing().await;
+}
+
+/// [MQTT-3.3.5-2 v3.1.1]
+#[tokio::test]
+async fn a_message_over_a_limit_is_acknowledged_and_dropped_on_request() {
+    let (node, messages) = with_limits(OverLimitPolicy::Drop).await;
+    let (mut client, _) = TestClient::greet(node.address, "older", mqtt3()).await;
+    client.subscribe("a/#", QOS2).await;
+    for (topic, payload, _) in messages {
+        for qos in [QoS::AtMostOnce, QOS1, QOS2] {
+            client.publish(topic, qos, payload.clone()).await;
+            client.publish("a", qos, "small").await;
+            assert_eq!(text(&client.next().await), "small");
+        }
     }
     let mut client = TestClient::connect(node.address, "newer").await;
     client.send_publish("a", QOS1, vec![b'x'; 10_240]).await;

@@ -51,7 +51,7 @@ const RELOADED: &[(&str, &str)] = &[
     ),
     (
         "session",
-        "publish_rate publish_bytes_rate publish_bytes_count publish_rate_policy",
+        "publish_rate publish_bytes_rate publish_bytes_count publish_rate_policy mqtt3_over_limit",
     ),
     ("history", "requests_per_second"),
 ];
@@ -78,7 +78,7 @@ const OWN: &[(&str, &str)] = &[
         "session",
         "connect_timeout publish_deadline keep_alive_max receive_maximum enforce_receive_maximum inflight_max adaptive_inflight \
         max_packet_size max_connect_size max_subscriptions_per_client publish_rate publish_bytes_rate publish_rate_policy \
-        publish_bytes_count copy_per_subscription_id topic_levels check_payload_format server_reference response_information",
+        publish_bytes_count copy_per_subscription_id topic_levels mqtt3_over_limit check_payload_format server_reference response_information",
     ),
     ("cluster", "slow_after log_hold qos0_buffer_bytes"),
     ("mailbox", "bytes_max"),

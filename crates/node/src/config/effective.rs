@@ -31,6 +31,7 @@ const PUBLIC_TYPES: &[&str] = &[
     "MemoryMax",
     "NameSource",
     "OnFailure",
+    "OverLimitPolicy",
     "RatePolicy",
     "Sharing",
     "TlsMode",

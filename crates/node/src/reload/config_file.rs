@@ -84,6 +84,7 @@ impl ConfigFile {
         report.reloaded.extend(changed);
         self.settings.send_modify(|it| {
             it.broker.copy_rates(&config.broker);
+            it.broker.session.mqtt3_over_limit = config.broker.session.mqtt3_over_limit;
             if shares {
                 it.votes.clone_from(&config.start_values.votes);
             }

@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use magpie_codec::{
     Ack, AckProperties, ID_PROPERTY, Message, MessageId, Packet, PacketId, PacketType, Publish,
-    QoS, ReasonCode, Text,
+    QoS, ReasonCode, Text, TopicName,
 };
 
 use super::Established;
@@ -111,7 +111,14 @@ impl Established {
         if !self.limits.admits_levels(topic.as_str()) {
             let reason = ReasonCode::TopicNameInvalid;
             if !self.terms.version.has_properties() {
-                return self.drop_publish(publish.qos, publish.packet_id, reason, now, outputs);
+                return self.report_over_limit(
+                    publish.qos,
+                    publish.packet_id,
+                    topic,
+                    reason,
+                    now,
+                    outputs,
+                );
             }
             return Err(Violation::new(reason, "topic has too many levels").into());
         }
@@ -205,28 +212,32 @@ impl Established {
         self.acknowledge(outputs)
     }
 
-    /// Acknowledges and drops a message that can never be accepted. MQTT 3 has no negative acknowledgement, and if the connection were closed
-    /// instead, the client would resend the message on every reconnect. Never use this for a message that a retry could get accepted.
-    pub(crate) fn drop_publish(
+    /// Lets the node decide about an MQTT 3 message that exceeds a limit.
+    #[cold]
+    pub(crate) fn report_over_limit(
         &mut self,
         qos: QoS,
         packet_id: Option<PacketId>,
+        topic: TopicName,
         reason: ReasonCode,
         now: Instant,
         outputs: &mut VecDeque<Output>,
     ) -> Result<(), CloseCause> {
         self.keep_alive.heard(now);
-        outputs.push_back(Output::Note(Note::PublishDropped(reason)));
-        let Some(packet_id) = packet_id else {
-            return Ok(());
+        let ticket = match packet_id {
+            None => None,
+            Some(packet_id) => match self.open(packet_id, qos, now, outputs)? {
+                Some(ticket) => Some(ticket),
+                None => return Ok(()),
+            },
         };
-        match self.open(packet_id, qos, now, outputs)? {
-            Some(ticket) => {
-                let accepted = ReasonCode::Success.into();
-                self.handle_published(ticket.number, Ok(accepted), outputs)
-            }
-            None => Ok(()),
-        }
+        outputs.push_back(Output::OverLimit {
+            ticket,
+            qos,
+            topic,
+            reason,
+        });
+        Ok(())
     }
 
     /// Registers a QoS 1 or 2 PUBLISH. Returns no ticket for a QoS 2 duplicate, which must not reach the node again.

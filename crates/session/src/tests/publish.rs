@@ -149,9 +149,9 @@ fn an_error_closes_an_older_connection() {
     }
 }
 
-/// [MQTT-3.3.5-2 v3.1.1]: or it would come again on every later connection.
+/// [MQTT-3.3.5-2 v3.1.1]
 #[test]
-fn what_can_never_be_taken_is_acknowledged_and_dropped_before_version_5() {
+fn the_node_decides_about_a_message_over_a_limit_before_version_5() {
     let topic = TopicName::try_from("/".repeat(200).as_str()).unwrap();
     for qos in [QOS0, QOS1, QOS2] {
         let deep = || {
@@ -160,36 +160,47 @@ fn what_can_never_be_taken_is_acknowledged_and_dropped_before_version_5() {
                 ..publish_of(qos, 5)
             })
         };
-        let dropped = |reason| {
-            let note = Output::Note(Note::PublishDropped(reason));
-            let answer = match qos {
-                QoS::AtMostOnce => return vec![note],
-                QoS::AtLeastOnce => Packet::PubAck(ack(5)),
-                QoS::ExactlyOnce => Packet::PubRec(ack(5)),
-            };
-            vec![note, Output::Send(answer)]
+        let check = |outputs: &[Output], reason| {
+            let ticket = (qos > QOS0).then(|| ticket_of(outputs));
+            let topic = topic.clone();
+            assert_eq!(
+                outputs,
+                [Output::OverLimit {
+                    ticket,
+                    qos,
+                    topic,
+                    reason
+                }]
+            );
+            ticket
         };
         let mut driver = Driver::connected(ProtocolVersion::V3_1_1);
-        // Twice: the answer may have been lost.
-        for _ in 0..2 {
-            let outputs = driver.packet(deep());
-            assert_eq!(outputs, dropped(ReasonCode::TopicNameInvalid));
+        if let Some(ticket) = check(&driver.packet(deep()), ReasonCode::TopicNameInvalid) {
+            let outputs = driver.answer(ticket, Answer::Published(Ok(ReasonCode::Success)));
+            if qos == QOS1 {
+                assert_eq!(outputs, sent([Packet::PubAck(ack(5))]));
+            } else {
+                assert_eq!(outputs, sent([Packet::PubRec(ack(5))]));
+                // The answer may have been lost.
+                assert_eq!(driver.packet(deep()), outputs);
+            }
         }
-        let packet_id = (qos > QOS0).then(|| id(5));
-        let now = driver.now();
-        driver.connection.handle_oversized(qos, packet_id, now);
-        assert_eq!(driver.drain(), dropped(ReasonCode::PacketTooLarge));
-        if qos == QOS2 {
-            assert_eq!(
-                driver.packet(Packet::PubRel(ack(5))),
-                sent([Packet::PubComp(ack(5))])
-            );
+
+        let earlier = ticket_of(&driver.publish(QOS1, 6));
+        let oversized = magpie_codec::PassedOver {
+            qos,
+            packet_id: (qos > QOS0).then(|| id(7)),
+            topic: topic.clone(),
+            packet_bytes: 2 << 20,
+        };
+        driver.connection.handle_oversized(oversized, driver.now());
+        if let Some(ticket) = check(&driver.drain(), ReasonCode::PacketTooLarge) {
+            let refused = Answer::Published(Err(ReasonCode::UnspecifiedError));
+            assert_eq!(driver.answer(ticket, refused), []);
+            let outputs = driver.answer(earlier, Answer::Published(Ok(ReasonCode::Success)));
+            assert_eq!(outputs[0], Output::Send(Packet::PubAck(ack(6))));
+            assert_closed_silently(&outputs[1..]);
         }
-        // Another message is taken as ever.
-        assert!(matches!(
-            driver.publish(qos, 6)[..],
-            [Output::Publish { .. }]
-        ));
 
         let mut driver = Driver::connected(ProtocolVersion::V5);
         assert_closed_with(&driver.packet(deep()), ReasonCode::TopicNameInvalid);

@@ -307,6 +307,10 @@ impl Talk {
                 Output::Publish {
                     ticket: Some(ticket),
                     ..
+                }
+                | Output::OverLimit {
+                    ticket: Some(ticket),
+                    ..
                 } => (ticket, Question::Publish),
                 Output::Release { ticket, .. } => (ticket, Question::Release),
                 Output::Bind { ticket, .. } => (ticket, Question::Bind),
@@ -319,6 +323,7 @@ impl Talk {
                     (ticket, Question::Unsubscribe(filters.len()))
                 }
                 Output::Publish { ticket: None, .. }
+                | Output::OverLimit { ticket: None, .. }
                 | Output::Deliver { .. }
                 | Output::SubscriptionChanged { .. }
                 | Output::Note(_) => continue,

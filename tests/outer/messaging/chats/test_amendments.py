@@ -136,9 +136,11 @@ def test_due_messages_respect_qos_0_share_groups_and_bans(cluster: Cluster) -> N
     first.api.publish("due", "banned too", sender="mal", delay_s=2)
     first.api.call("PUT", "/bans/user:mal", {})
     old, began = device(first, "dan"), time.monotonic()
-    burst = [("$delayed/x/due", b"dropped", 1), ("$delayed/3/due", b"first", 0), ("$delayed/4/due", b"second", 1)]
+    burst = [("$delayed/3/unseen", b"unseen", 1), ("$delayed/3/due", b"first", 0), ("$delayed/4/due", b"second", 1), ("$delayed/x/due", b"refused", 1)]
     old.send(b"".join(packets.publish(topic, payload, qos, number, version=4) for number, (topic, payload, qos) in enumerate(burst, 1)))
     assert [old.expect(packets.PUBACK) for _ in range(2)] == [b"\0\1", b"\0\3"]
+    with pytest.raises(packets.Closed):
+        old.expect(packets.PUBACK)
     for reader in readers:
         assert take(reader, "due") == b"first"
         assert time.monotonic() - began >= 3, "a message is early"

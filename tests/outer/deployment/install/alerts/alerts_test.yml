@@ -206,6 +206,18 @@ tests:
           - exp_labels: {job: magpie, instance: b, severity: warning}
             exp_annotations: {summary: "Several devices use one client id on b, and keep disconnecting each other. Run magpie ctl alarms to list the ids"}
 
+  - name: a client resends a message over a limit to node b
+    interval: 1m
+    input_series:
+      - {series: 'magpie_over_limit_resends_total{job="magpie",instance="a"}', values: '7x10'}
+      - {series: 'magpie_over_limit_resends_total{job="magpie",instance="b"}', values: '0x5 1+3x4'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MagpieOverLimitResends
+        exp_alerts:
+          - exp_labels: {job: magpie, instance: b, severity: warning}
+            exp_annotations: {summary: "b keeps disconnecting MQTT 3 clients that resend a message over a limit. Run magpie ctl alarms to list the clients, topics and limits"}
+
   - name: groups depend on zone a, and on zone b only while replicas move
     interval: 1m
     input_series:
