@@ -49,6 +49,10 @@ impl Record {
             .is_some_and(|next| next.span.sent < published);
         let is_disturbed = self.is_disturbed(it.ended.min(published), it.ended.min(published));
         excuses("a refusal precedes a DISCONNECT", self.may_be_refused(it))
+            || excuses(
+                "a message to the will's topic precedes a DISCONNECT",
+                self.may_discard_status(it, published),
+            )
             || is_disturbed
                 && (excuses("a node dies with a DISCONNECT", has_died)
                     || excuses(
@@ -56,6 +60,18 @@ impl Record {
                         it.closed.time < it.ended.time + crossing,
                     )
                     || excuses("a takeover overtakes a DISCONNECT", is_taken_over))
+    }
+
+    /// Whether the node may have discarded a message of the connection to the will's topic: it was
+    /// unacknowledged at the DISCONNECT, and either is a retry or did not arrive before the will.
+    fn may_discard_status(&self, it: &Connection, published: At) -> bool {
+        self.messages.iter().enumerate().any(|(id, message)| {
+            message.topic == WILLS
+                && message.publisher.is_some_and(|by| by.0 == it.device)
+                && message.span.sent <= it.ended
+                && it.ended < message.span.answered
+                && (message.attempts > 1 || published < self.published(MessageId(id)))
+        })
     }
 
     /// Whether the publish check may have refused a message of the connection, which MQTT 3 reports with a close.

@@ -98,6 +98,9 @@ pub(crate) enum Fault {
     RetainedAnswers,
     /// Members of an ordered `$queue/` receive QoS 0 messages that are published on all nodes.
     OrderedQueue,
+    /// Nodes discard a last message, refuse an oversized one, and refuse a `$queue/` filter. It needs
+    /// [access](super::Plan::has_access), and occurs only once in a plan.
+    Refusals,
     /// Members join and are erased, while nodes lose power at this fail point. It needs a short
     /// `cluster.erase_within`.
     MembershipFiles(String),

@@ -196,6 +196,7 @@ impl Plan {
         it.maybe_add_wrong_clocks();
         it.drop_unsuitable_faults();
         it.maybe_add_qos0_order();
+        it.maybe_add_refusals();
         it.maybe_add_connection_events();
         it.maybe_add_sensors();
         it.maybe_add_logouts();

@@ -11,7 +11,7 @@ use super::backups::{self, Backups};
 use super::{
     ceiling, clean_start, clocks, connections, costs, deletions, fleet, greed, hoarder, logouts,
     membership_files, operator, ordered_queue, outcast, partial_partition, permissions, rebalance,
-    refill, retained_answers, rollback, slips, slowness,
+    refill, refusals, retained_answers, rollback, slips, slowness,
 };
 use crate::hooks::ARMED;
 use crate::machine::Machine;
@@ -67,6 +67,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::CleanStart
         | Fault::ConnectionEvents
         | Fault::OrderedQueue
+        | Fault::Refusals
         | Fault::MembershipFiles(_)
         | Fault::ReplaceNode(_)
         | Fault::MoveFilesAway(_)
@@ -87,6 +88,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::FailReceiver
         | Fault::CleanStart
         | Fault::OrderedQueue
+        | Fault::Refusals
         | Fault::Hoard => Trouble::Outside,
         _ => Trouble::Other,
     };
@@ -250,6 +252,7 @@ pub(super) async fn apply(
         Fault::CleanStart => Box::pin(clean_start::observe(world)).await?,
         Fault::ConnectionEvents => Box::pin(connections::observe(world, time)).await?,
         Fault::OrderedQueue => Box::pin(ordered_queue::observe(world)).await?,
+        Fault::Refusals => Box::pin(refusals::observe(world)).await?,
         Fault::AddNode => {
             machines.iter().for_each(|it| it.is_in_use.set(true));
             sleep(time).await;

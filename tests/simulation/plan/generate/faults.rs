@@ -248,6 +248,16 @@ impl Generator {
         }
     }
 
+    /// A fault could hide a DISCONNECT from its node, or close a connection for another reason.
+    pub(super) fn maybe_add_refusals(&mut self) {
+        let mut steps = self.plan.steps.iter();
+        let is_calm = steps.any(|it| matches!(it.1, Step::Fault(Fault::CleanStart, _)));
+        if is_calm && self.plan.has_access {
+            let step = Step::Fault(Fault::Refusals, 0);
+            self.plan.steps.insert(0, (0, step));
+        }
+    }
+
     /// Plans without faults get only the setting, because the check kills a node.
     pub(super) fn maybe_add_connection_events(&mut self) {
         if !self.one_in(4) {

@@ -139,7 +139,7 @@ impl Canary {
         let mut canary = Self {
             name: connect.client_id.to_string(),
             has_loss: false,
-            wire: Wire::new(socket, ProtocolVersion::V5),
+            wire: Wire::new(socket, connect.version),
             last_id: PacketId::new(1).expect("not zero"),
         };
         canary.send(Packet::Connect(Box::new(connect))).await?;
