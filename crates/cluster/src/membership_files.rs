@@ -76,8 +76,9 @@ impl MembershipFiles {
     }
 }
 
-/// Clears a replica's files of the memberships that had ended by its last checkpoint. The caller
-/// then rewrites the store, which drops its stale rows only if no shard is left to convert.
+/// Clears a replica's files of the memberships that had ended by its last checkpoint, and of the
+/// texts that had been replaced. The caller then rewrites the store, which drops its stale rows
+/// only if no shard is left to convert.
 pub(crate) async fn scrub(group: &Partition) -> io::Result<()> {
     let due = [convertible(group), group.shards().with_removed_names()].concat();
     magpie_failpoint::case!("a file of memberships is scrubbed", !due.is_empty());

@@ -52,7 +52,7 @@ pub struct RowEdit {
     pub old_bytes: usize,
     /// The steps from that value to the current one; `None` if the row must be written whole.
     pub splices: Option<Vec<Splice>>,
-    /// Whether a name was removed that an erasure may have to clear from the disk.
+    /// Whether a name or a text was removed that an erasure may have to clear from the disk.
     pub removes_name: bool,
 }
 

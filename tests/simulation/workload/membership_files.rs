@@ -1,4 +1,5 @@
 //! Follows two memberships into the files of all nodes and out again, with a power loss each time.
+//! The text of one is cleared in between.
 
 use std::fs;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use crate::world::World;
 
 const USER: &str = "erased-member";
 const TOPIC: &str = "erased-chat";
+const TEXT: &str = "cleared-text";
 
 /// The supervisor reports a node that cannot start afterwards.
 pub(super) async fn observe(world: &World, point: &str) -> Result<(), Violation> {
@@ -47,6 +49,8 @@ pub(super) async fn observe(world: &World, point: &str) -> Result<(), Violation>
         .until("an erased user leaves the files", is_gone)
         .await?;
 
+    flush_replaced_text(world, &of_topic).await?;
+
     delete(&of_topic).await;
     delete(&format!("messages/{TOPIC}")).await;
     let is_gone = || !is_filed(world, TOPIC);
@@ -54,6 +58,22 @@ pub(super) async fn observe(world: &World, point: &str) -> Result<(), Violation>
         .until("an erased topic leaves the files", is_gone)
         .await?;
     count("check: erased names leave the files of memberships");
+    Ok(())
+}
+
+async fn flush_replaced_text(world: &World, membership: &str) -> Result<(), Violation> {
+    for data in [json!(TEXT), json!(null)] {
+        let change = Request::new("PUT", membership).with(json!({"data": data}));
+        change.insist(world).await;
+        Request::new("POST", "erasures/flush").insist(world).await;
+        if is_filed(world, TEXT) == data.is_null() {
+            let guarantee = "after a flush, the files of memberships have only current texts";
+            return Err(Violation::new(
+                guarantee,
+                format_args!("the text is {data}"),
+            ));
+        }
+    }
     Ok(())
 }
 

@@ -68,7 +68,7 @@ impl Shards {
         self.select(Entry::is_sparse)
     }
 
-    /// The shards whose files still have names that their rows have lost.
+    /// The shards whose files still have names or texts that their rows have lost.
     #[must_use]
     pub fn with_removed_names(&self) -> Vec<Shard> {
         self.select(|entry| entry.has_removed_names)

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! OWN_ROWS 'c'  ->  for each shard: number of the file (u32), length (u64), checksum (u32),
-//!                   live bytes (u64), dead bytes (u64), whether it has removed names (u8)
+//!                   live bytes (u64), dead bytes (u64), `CLEAN` or 1 (u8)
 //! ```
 
 use std::collections::BTreeMap;
@@ -21,6 +21,10 @@ pub(super) const KEY: [u8; 2] = [OWN_ROWS, b'c'];
 const SLACK_BYTES: Size<u64> = Size::new(64 << 10, "payload file", 0);
 /// A splice counts as at least this many dead bytes. It is short, but a start has to replay it.
 const SPLICE_BYTES_MIN: u64 = 512;
+
+/// Marks a file without removed names or texts. Release 0.7.0 wrote 0 for a file without removed
+/// names, which may have replaced texts.
+const CLEAN: u8 = 2;
 
 /// A shard that is missing here has its rows in the store.
 pub(super) type Catalog = BTreeMap<Shard, Entry>;
@@ -94,7 +98,7 @@ pub(super) fn to_row(catalog: &Catalog) -> Row {
         out.put_u32_le(entry.file.checksum);
         out.put_u64_le(entry.live_bytes);
         out.put_u64_le(entry.dead_bytes);
-        out.put_u8(entry.has_removed_names.into());
+        out.put_u8(if entry.has_removed_names { 1 } else { CLEAN });
     }
     Row {
         key: KEY.to_vec(),
@@ -113,7 +117,7 @@ pub(super) fn decode(mut value: Bytes) -> Result<Catalog, TryGetError> {
             },
             live_bytes: value.try_get_u64_le()?,
             dead_bytes: value.try_get_u64_le()?,
-            has_removed_names: value.try_get_u8()? != 0,
+            has_removed_names: value.try_get_u8()? != CLEAN,
         };
         catalog.insert(Shard::of(entry.file.number), entry);
     }

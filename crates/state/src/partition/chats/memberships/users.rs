@@ -442,6 +442,11 @@ impl User {
             self.page_of(filter),
             self.pages.iter().map(|it| it.id + 1).max().unwrap_or(0),
         );
+        let loses_text = changes.is_some()
+            && terms.is_some_and(|new| {
+                let old = self.get(filter).map(|it| it.extent().1);
+                old.is_some_and(|old| new.texts.replaces(&old))
+            });
         let page = &mut self.pages[at];
         let id = page.id;
         let old_bytes = page.bytes().len();
@@ -457,7 +462,7 @@ impl User {
         match changes {
             Some((changed, edits)) if self.is_paged => {
                 let edit = edit_of(self.page_key(id), old_bytes, changed, edits);
-                edit.removes_name |= terms.is_none();
+                edit.removes_name |= terms.is_none() || loses_text;
                 edit.push(splice);
                 if is_split {
                     edit.splices = None;

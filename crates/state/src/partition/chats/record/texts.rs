@@ -82,6 +82,12 @@ impl Wire for OpaqueText {
 }
 
 impl MembershipTexts {
+    /// Whether they lack a text that `old` has.
+    pub(crate) fn replaces(&self, old: &Self) -> bool {
+        (old.data.is_some() && old.data != self.data)
+            || (old.private.is_some() && old.private != self.private)
+    }
+
     /// The texts that are set: `data` first, and then `private`.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &OpaqueText> {
         self.data.iter().chain(&self.private)
