@@ -16,6 +16,7 @@ mod costs;
 pub(crate) mod deletions;
 pub(crate) mod device;
 mod dumps;
+mod erasures;
 pub(crate) mod faults;
 mod fleet;
 mod greed;

@@ -35,7 +35,7 @@ use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_partitions::replica_task::{Partition, propose, rounds, uncancelled};
 use magpie_partitions::{ClusterSettings, Config, Partitions};
 use magpie_state::partition::{OpenRound, PartitionCommand, PartitionState, PushCursor, PushStep};
-use magpie_state::{ClientId, PartitionId, Position, Version};
+use magpie_state::{ClientId, PartitionId, Position, Publish, Version};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -304,7 +304,7 @@ impl Leader<'_> {
     /// Moves the cursor without events, so the interval does not restart.
     async fn skip(&self, from: Option<PushCursor>, after: Position, pace: &mut Pace) -> Option<()> {
         let to = PushCursor { after, round: None };
-        commit(self.group, from, &to, Vec::new()).await?;
+        commit(self.group, from, &to, Vec::new(), Vec::new()).await?;
         pace.ignore(to);
         Some(())
     }
@@ -389,9 +389,18 @@ impl Leader<'_> {
             };
             magpie_failpoint::fail_point!("push.composed", &events.payloads);
             let (group, next) = (self.group.clone(), to.clone());
+            let count = events.payloads.len() as u64;
+            let (mut payloads, mut with_sources) = (events.payloads, Vec::new());
+            if events.sources.iter().any(Option::is_some)
+                && self.push.control.allows(Version::COPY_ERASURES)
+            {
+                let payloads = std::mem::take(&mut payloads);
+                let now_ms = partitions.clock.later_ms();
+                with_sources =
+                    event::with_sources(self.partition, payloads, events.sources, now_ms);
+            }
             uncancelled(async move {
-                let count = events.payloads.len() as u64;
-                commit(&group, Some(cursor), &next, events.payloads).await?;
+                commit(&group, Some(cursor), &next, payloads, with_sources).await?;
                 metrics::counter!("magpie_push_events_total").increment(count);
                 metrics::counter!("magpie_push_notifications_total").increment(events.clients);
                 Some(())
@@ -423,13 +432,20 @@ async fn commit(
     from: Option<PushCursor>,
     to: &PushCursor,
     events: Vec<Bytes>,
+    with_sources: Vec<Publish>,
 ) -> Option<()> {
-    let step = PushStep {
+    let step = Box::new(PushStep {
         from,
         to: Some(to.clone()),
         events,
+    });
+    let command = if with_sources.is_empty() {
+        PartitionCommand::Push(step)
+    } else {
+        let events = with_sources;
+        PartitionCommand::PushPreviews { step, events }
     };
-    propose(group, &PartitionCommand::Push(Box::new(step))).await?;
+    propose(group, &command).await?;
     let has_moved = group.with_state(|it| it.push_cursor() == Some(to));
     has_moved.then_some(())
 }

@@ -174,7 +174,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         &sessions,
         new_queue(EVENTS),
     ));
-    let qos0 = Qos0Buffers::new(&partitions, &plane);
+    let qos0 = Qos0Buffers::new(&partitions, &plane, &retained);
     let erasures = Eraser::new(
         &partitions,
         &plane,

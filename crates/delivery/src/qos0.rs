@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+use crate::retained::Retained;
 use buffer::{Batch, Buffer, Claim};
 
 /// The interval between the submissions of a buffer. All partitions submit together, so that they
@@ -41,6 +42,7 @@ pub struct Qos0Buffers {
     partitions: Partitions,
     control: ControlGroup,
     disk: Disk,
+    retained: Retained,
     /// Indexed by partition.
     intakes: Arc<OnceLock<Vec<Arc<Intake>>>>,
 }
@@ -52,6 +54,7 @@ struct Intake {
     /// Notified when a message enters a buffer that has none to submit.
     filled: Notify,
     stream: Stream,
+    retained: Retained,
     disk: Disk,
     log: Log,
     /// A batch that has waited for this long is given up, like any submission to a stream.
@@ -65,11 +68,12 @@ pub struct Qos0Copies(Vec<(PartitionId, CancellationToken)>);
 
 impl Qos0Buffers {
     /// Creates the handle; it starts no task.
-    pub fn new(partitions: &Partitions, plane: &ControlPlane) -> Self {
+    pub fn new(partitions: &Partitions, plane: &ControlPlane, retained: &Retained) -> Self {
         Self {
             partitions: partitions.clone(),
             control: plane.control.clone(),
             disk: plane.disk.clone(),
+            retained: retained.clone(),
             intakes: Arc::default(),
         }
     }
@@ -87,6 +91,7 @@ impl Qos0Buffers {
                 filled: Notify::new(),
                 stream: self.partitions.stream(partition).clone(),
                 disk: self.disk.clone(),
+                retained: self.retained.clone(),
                 log: log.clone(),
                 deadline: config.publish_deadline,
                 overflows: dropped("overflow"),
@@ -195,6 +200,9 @@ impl Intake {
             claim,
         } = batch;
         let count = u64::from(records.count());
+        if records.must_read() {
+            self.retained.precede_copies(self.partition).await;
+        }
         if self.disk.has_unsaved_files() || self.log.space() != Space::Ok {
             dropped("disk_full").increment(count);
             return self.release(claim);

@@ -153,6 +153,12 @@ impl Retained {
         self.newest(partition).precede(topic);
     }
 
+    /// Call this before the stored copies of retained QoS 0 messages are submitted. A retained
+    /// message gets the id of its copy only if it precedes that copy in the log.
+    pub(crate) async fn precede_copies(&self, partition: PartitionId) {
+        self.newest(partition).submit_all().await;
+    }
+
     /// Registers a retained message that is delivered in the direct class. Hold the slot until the message's submission completes, or it is
     /// passed to [`retain`](Self::retain): a matching SUBSCRIBE on any node waits for that.
     #[must_use]

@@ -18,6 +18,7 @@ mod awaited_history;
 pub(crate) mod chats;
 mod command;
 mod connections;
+mod copy_topics;
 mod digest;
 mod effects;
 mod erasure_record;
@@ -137,6 +138,7 @@ pub struct PartitionState {
     outbox: Outbox,
     kept: Kept,
     erasures: PendingErasures,
+    copy_topics: copy_topics::CopyTopics,
     erasure_record: ErasureRecord,
     history: HistoryState,
     history_quota: history_quota::HistoryQuota,
@@ -426,7 +428,9 @@ impl StateMachine for PartitionState {
             }
             PartitionCommand::History(command) => self.change_history(index, command),
             PartitionCommand::Sinks(command) => {
-                self.sinks.apply(index, *command, &mut self.outbox, changed)
+                if let Some(dead_letter) = self.sinks.apply(index, *command, changed) {
+                    self.send_copy(index, dead_letter);
+                }
             }
             PartitionCommand::EmitEvents => {
                 if self.can_emit_events() {
@@ -440,6 +444,13 @@ impl StateMachine for PartitionState {
             }
             PartitionCommand::Push(step) => {
                 self.push_cursors.push(*step, &mut self.outbox, changed);
+            }
+            PartitionCommand::PushPreviews { step, events } => {
+                if self.push_cursors.push(*step, &mut self.outbox, changed) {
+                    for event in events {
+                        self.send_copy(index, event.message);
+                    }
+                }
             }
             PartitionCommand::Withdraw(step) => {
                 self.push_cursors.withdraw(*step, &mut self.outbox, changed);

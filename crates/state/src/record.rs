@@ -17,6 +17,7 @@ mod replay;
 mod scheduled;
 mod share;
 mod skim;
+mod source;
 mod subscription;
 #[rustfmt::skip]
 mod version;
@@ -42,6 +43,10 @@ pub use replay::{REPLAYED, Replay, ReplayChange, ReplayCursor, ReplayRecord, Sto
 pub use scheduled::{CertificateIds, Permit, ScheduleLimits, ScheduleRecord, ScheduleSize};
 pub use share::ShareSession;
 pub(crate) use skim::{Skimmed, skim};
+pub(crate) use source::is_push_topic;
+pub use source::{
+    ORIGINAL_ID_PROPERTY, ORIGINAL_TOPIC_PROPERTY, Source, SourceKey, preview_properties,
+};
 pub(crate) use subscription::put_subscription;
 pub use subscription::{Basis, StoredSubscription};
 pub use will::StoredWill;

@@ -107,6 +107,23 @@ def test_an_event_previews_the_redaction_and_is_withdrawn_after_a_restart(backen
     assert backend.wait_for("withdrawn", chat, original) == {"topic": chat, "id": original, "clients": {"phone": "ben"}}
 
 
+def test_an_erasure_takes_its_text_out_of_the_backlog_of_a_sink(backend: Backend) -> None:
+    api, alone, shared = backend.api, "chat/members/alone", "chat/members/shared"
+    api.join(("ben", chat) for chat in (alone, shared))
+    api.call("POST", "/sinks/push/pause", status=204)
+    before = api.metric("magpie_push_events_total")
+    posts = [(alone, "dan"), (shared, "ann"), (shared, "dan")]
+    *_, newest = backend.publish_all([{"topic": chat, "sender": sender} for chat, sender in posts])
+    wait_until("both events", WITHIN_S, lambda: api.metric("magpie_push_events_total") >= before + 2)
+    api.call("DELETE", "/users/dan/data?messages=true")
+    api.call("POST", "/sinks/push/resume", status=204)
+    event = backend.wait_for("push", shared, newest)
+    assert (event["count"], "payload" in event) == (2, False)
+    later = api.publish(alone, sender="ann")
+    backend.wait_for("push", alone, later)
+    assert [it["id"] for it in backend.events("push", alone)] == [later]
+
+
 def test_the_rejected_events_of_one_sender_do_not_pause_the_sink(backend: Backend) -> None:
     def wait_for_dead_letters(count: int) -> None:
         def are_rejected() -> bool:

@@ -20,19 +20,23 @@ const LOG_FILES_MAX: usize = 8;
 /// The time in which idempotency keys end.
 const KEYS_END_WITHIN: Duration = Duration::from_secs(1300);
 
-/// No file holds a payload that was erased or had expired by `before`. A dead letter is a message of its own.
+/// No file holds a payload that was erased or had expired by `before`, or the preview of an erased
+/// one. A dead letter expires later by the time that it took to be published.
 pub(crate) fn disks(world: &World, before: At) -> Result<(), Violation> {
     let record = world.record.borrow();
     let is_erased = |id: &MessageId| {
-        record.erased(*id).min(record.expired(record.message(*id))) < before
-            && !rejects(&record.plan, *id)
+        record.erased(*id) < before
+            || (record.expired(record.message(*id)) < before && !rejects(&record.plan, *id))
     };
     let has_any = record.all_messages().any(|it| is_erased(&it.0));
     for machine in world.nodes().filter(|_| has_any) {
         count("check: a disk is searched");
         for file in machine.disk.files() {
             let content = std::fs::read(machine.disk.root.join(&file)).expect("a readable file");
-            if let Some(id) = MessageId::find_all(&content).find(is_erased) {
+            let previews = MessageId::find_previews(&content);
+            let previews = previews.filter(|it| record.erased(*it) < before);
+            let payloads = MessageId::find_all(&content).filter(is_erased);
+            if let Some(id) = payloads.chain(previews).next() {
                 let detail = format_args!("{id} is in {} of {}", file.display(), machine.name);
                 return Err(Violation::new(
                     "an erased or expired message is on no disk",

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Found, matches, owed};
+use super::{Found, excuses, matches, owed};
 use crate::plan::{CHATS, Profile, Role};
 use crate::record::{At, MessageId, Record, Session};
 
@@ -22,7 +22,11 @@ pub(super) fn names_only_recipients(record: &Record, found: &mut Found) {
         let broken =
             if !is_recipient || message.is_quiet || record.plan.pushes_to_members(&message.topic) {
                 "a push event names only recipients"
-            } else if is_repeated && message.copies_max == 1 && record.restores.is_empty() {
+            } else if is_repeated
+                && message.copies_max == 1
+                && record.restores.is_empty()
+                && !may_be_queued_again(record, push.newest, push.at)
+            {
                 "a push event names a client once for a message"
             } else {
                 continue;
@@ -35,6 +39,15 @@ pub(super) fn names_only_recipients(record: &Record, found: &mut Found) {
             ),
         );
     }
+}
+
+/// An event whose preview is erased while it is queued can come once more without that preview.
+fn may_be_queued_again(record: &Record, id: MessageId, until: At) -> bool {
+    let mut versions = record.edits_of(id).map(|it| it.0).chain([id]);
+    excuses(
+        "a push event is queued again without its preview",
+        versions.any(|it| record.may_be_erased(it, until)),
+    )
 }
 
 /// The events that name a device that has left count all messages that it has missed.

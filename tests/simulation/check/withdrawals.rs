@@ -19,7 +19,10 @@ impl Record {
         message.span.sent.plus_s(delay_s)
     }
 
-    fn edits_of(&self, original: MessageId) -> impl Iterator<Item = (MessageId, &Message)> {
+    pub(super) fn edits_of(
+        &self,
+        original: MessageId,
+    ) -> impl Iterator<Item = (MessageId, &Message)> {
         self.all_messages().filter(move |(_, it)| {
             let edit = it.amendment.as_ref();
             edit.is_some_and(|it| !it.deletes && it.original == original)
@@ -80,6 +83,10 @@ fn broken_preview(record: &Record, event: &PushEvent, id: MessageId) -> Option<&
     };
     if record.erased(shown) < composed {
         return Some("a push event previews no erased text");
+    }
+    let erased = record.erased(shown);
+    if erased != At::NEVER && record.in_effect(erased) < event.connected {
+        return Some("a queued push event loses its erased preview");
     }
     let is_outdated = record.edits_of(id).any(|(edit, it)| {
         it.span.answered < composed

@@ -96,6 +96,8 @@ pub(crate) enum Fault {
     ConnectionEvents,
     /// A client answers or clears the retained messages of a client on another node.
     RetainedAnswers,
+    /// Erases a stored, retained QoS 0 message, and two members of which only one has written.
+    Erasures,
     /// Members of an ordered `$queue/` receive QoS 0 messages that are published on all nodes.
     OrderedQueue,
     /// Nodes discard a last message, refuse an oversized one, and refuse a `$queue/` filter. It needs

@@ -198,6 +198,7 @@ impl Plan {
         it.maybe_add_qos0_order();
         it.maybe_add_refusals();
         it.maybe_add_connection_events();
+        it.maybe_add_erasures();
         it.maybe_add_sensors();
         it.maybe_add_logouts();
         it.maybe_let_time_pass();

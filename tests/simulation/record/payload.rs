@@ -33,6 +33,17 @@ impl MessageId {
         str::from_utf8(&rest[..end]).ok()?.parse().ok().map(Self)
     }
 
+    /// The messages that the push events in `content` preview.
+    pub(crate) fn find_previews(content: &[u8]) -> impl Iterator<Item = Self> {
+        const FIELD: &[u8] = b"\"payload\":\"";
+        memchr::memmem::find_iter(content, FIELD).filter_map(|at| {
+            let from = &content[at + FIELD.len()..];
+            let id = Self::of_preview(from)?;
+            from.starts_with(&id.payload(0).as_bytes()[..LETTERS])
+                .then_some(id)
+        })
+    }
+
     /// The messages whose mark is in `content`.
     pub(crate) fn find_all(content: &[u8]) -> impl Iterator<Item = Self> {
         memchr::memchr_iter(b'<', content).filter_map(|at| {

@@ -21,6 +21,8 @@ pub(crate) struct PushEvent {
     /// Its users or client ids.
     pub(crate) names: BTreeSet<String>,
     pub(crate) at: At,
+    /// When the connection that has received it began.
+    pub(crate) connected: At,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -32,7 +34,7 @@ pub(crate) enum Preview {
 }
 
 impl PushEvent {
-    pub(crate) fn new(record: &Record, event: &Value) -> Self {
+    pub(crate) fn new(record: &Record, event: &Value, connection: usize) -> Self {
         let text = |it: &Value| it.as_str().expect("a string").to_owned();
         let positions = |field: &str| {
             let ids = event[field].as_object().into_iter().flatten();
@@ -63,6 +65,7 @@ impl PushEvent {
             mentions: positions("mentions").into_values().collect(),
             names: users.chain(clients.map(|it| it.0.clone())).collect(),
             at: At::now(),
+            connected: record.connections[connection].span.sent,
         }
     }
 

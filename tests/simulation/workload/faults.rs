@@ -65,6 +65,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::Ceiling
         | Fault::ObservedRebalance
         | Fault::CleanStart
+        | Fault::Erasures
         | Fault::ConnectionEvents
         | Fault::OrderedQueue
         | Fault::Refusals
@@ -250,6 +251,7 @@ pub(super) async fn apply(
         Fault::Rebalance => rebalance::disturb(world, time).await,
         Fault::ObservedRebalance => Box::pin(rebalance::observe(world)).await?,
         Fault::CleanStart => Box::pin(clean_start::observe(world)).await?,
+        Fault::Erasures => Box::pin(super::erasures::observe(world)).await?,
         Fault::ConnectionEvents => Box::pin(connections::observe(world, time)).await?,
         Fault::OrderedQueue => Box::pin(ordered_queue::observe(world)).await?,
         Fault::Refusals => Box::pin(refusals::observe(world)).await?,

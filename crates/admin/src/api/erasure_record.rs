@@ -103,7 +103,9 @@ impl ErasureEntry {
             Erasure::Topic(topic) => (ErasureKind::Topic, Some(topic.as_str()), None, None),
             Erasure::Sender(user) => (ErasureKind::User, Some(user.as_str()), None, None),
             Erasure::Expired { until_ms } => (ErasureKind::Expired, None, None, Some(*until_ms)),
-            Erasure::Leftovers { .. } | Erasure::FormerMembers => return None,
+            Erasure::Leftovers { .. } | Erasure::FormerMembers | Erasure::Copies(..) => {
+                return None;
+            }
         };
         Some(Self {
             kind,

@@ -65,7 +65,7 @@ impl ErasureFilter {
             None if entry.body.is_empty() => true,
             None => return Verdict::Intact,
             Some(ErasedBy::Sender(_)) => pending > Some(ErasedBy::Sender(self.announced)),
-            Some(ErasedBy::Id | ErasedBy::Context) => false,
+            Some(ErasedBy::Source | ErasedBy::Id | ErasedBy::Context) => false,
         };
         let remains = reason
             .filter(|_| self.keeps_remains)

@@ -2,11 +2,10 @@
 
 use magpie_codec::{Message, MessageProperties, Text, TopicName};
 use magpie_sink::Event;
-use magpie_state::Sink;
+use magpie_state::{ORIGINAL_ID_PROPERTY, ORIGINAL_TOPIC_PROPERTY, Sink};
 
 /// The user property that marks a dead letter. Its value is the name of the sink.
 const MARK: &str = "magpie-dead-letter";
-const ORIGINAL_TOPIC: &str = "magpie-original-topic";
 
 /// Returns `None` if the message is a dead letter of one of `all` sinks, so that they cannot pass one back and forth. The mark alone does not
 /// make it one, because any publisher can set that. A message above `bytes_max` loses its payload and properties.
@@ -16,6 +15,7 @@ pub(super) fn of(
     event: &Event,
     reason: &str,
     bytes_max: usize,
+    now_ms: u64,
 ) -> Option<Message> {
     let original = &*event.message;
     if all.iter().any(|it| is_from(it, original)) {
@@ -29,8 +29,8 @@ pub(super) fn of(
     let mut added = vec![
         (MARK, sink.name.clone()),
         ("magpie-reason", reason.to_owned()),
-        (ORIGINAL_TOPIC, original.topic.as_str().to_owned()),
-        ("magpie-original-id", event.id.to_string()),
+        (ORIGINAL_TOPIC_PROPERTY, original.topic.as_str().to_owned()),
+        (ORIGINAL_ID_PROPERTY, event.id.to_string()),
         ("magpie-original-time", event.published_ms.to_string()),
     ];
     if original.bytes() > bytes_max {
@@ -46,6 +46,11 @@ pub(super) fn of(
     // They come first, so that a publisher's properties of the same names do not hide them.
     let properties: &mut MessageProperties = letter.properties.get_or_insert_default();
     properties.user_properties.splice(..0, added);
+    // The copy must not outlast its original.
+    if let Some(left_s) = &mut properties.expiry_interval_s {
+        let age_s = now_ms.saturating_sub(event.published_ms) / 1000;
+        *left_s = left_s.saturating_sub(age_s.try_into().unwrap_or(u32::MAX));
+    }
     Some(letter)
 }
 
@@ -58,7 +63,7 @@ pub(super) fn is_from(sink: &Sink, message: &Message) -> bool {
 pub(super) fn original_topic(message: &Message) -> Option<&str> {
     mark_of(message)?;
     let mut pairs = message.properties.as_ref()?.user_properties.iter();
-    let (_, topic) = pairs.find(|it| it.0.as_str() == ORIGINAL_TOPIC)?;
+    let (_, topic) = pairs.find(|it| it.0.as_str() == ORIGINAL_TOPIC_PROPERTY)?;
     Some(topic.as_str())
 }
 
@@ -101,7 +106,7 @@ mod tests {
                 client_id: None,
                 message: Arc::new(message),
             };
-            of(&all[0], &all, &event, "rejected", usize::MAX)
+            of(&all[0], &all, &event, "rejected", usize::MAX, 0)
         };
         let properties = MessageProperties {
             user_properties: vec![(Text::from_static(MARK), Text::from_static("db"))],

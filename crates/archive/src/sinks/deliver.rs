@@ -13,7 +13,7 @@ use magpie_state::control::ControlCommand;
 use magpie_state::partition::{
     PartitionCommand, PartitionState, SinkCommand, SinkCursor, SinkStep,
 };
-use magpie_state::{PartitionId, SinkChange};
+use magpie_state::{PartitionId, Position, SinkChange};
 use magpie_task::Backoff;
 use tokio::time::Instant;
 
@@ -147,6 +147,7 @@ impl<'a> Delivery<'a> {
         let outlet = self.outlet;
         let permits = (self.sinks.outlets.borrow()).permits_per_sender(self.sinks.memory_max);
         let _permit = outlet.senders.acquire_many(permits).await.ok()?;
+        let forgotten = self.forgotten_erasure();
         let page = match self
             .read(self.cursor.clone(), self.window_end, upto, batch_max)
             .await
@@ -234,6 +235,9 @@ impl<'a> Delivery<'a> {
                 FailureKind::RejectedBatch if count - accepted > 1 => {
                     self.batch.halve(count - accepted);
                 }
+                // Nothing says any more whether the message was erased during its request, so it
+                // is read again before it becomes a dead letter.
+                _ if self.forgotten_erasure() > forgotten => return Some(Next::Continue),
                 FailureKind::RejectedBatch | FailureKind::RejectedEvent => {
                     let message = &events[accepted].message;
                     if outlet.rejections.lock().add(message, outlet.pause_senders) {
@@ -298,6 +302,11 @@ impl<'a> Delivery<'a> {
         blocking(move || reader.read()).await
     }
 
+    fn forgotten_erasure(&self) -> Position {
+        let progress = |it: &PartitionState| it.pending_erasures().progress();
+        self.archive.group.with_state(progress).forgotten
+    }
+
     fn accept(&mut self, count: u64, cursor: SinkCursor) {
         (self.cursor, self.has_passed_messages) = (cursor, true);
         self.delivered += count;
@@ -320,6 +329,7 @@ impl<'a> Delivery<'a> {
             event,
             &reason,
             group.command_bytes_max() / 2,
+            self.outlet.clock.later_ms(),
         );
         (self.cursor, self.has_passed_messages) = (cursor, true);
         self.commit(1, letter.map(Arc::new)).await?;

@@ -36,6 +36,7 @@ impl Publisher {
             extensions: Extensions {
                 retained_stamp: stamp,
                 seen_index,
+                ..Extensions::NONE
             },
         };
         let mut record = EncodedRecords::default();

@@ -1,13 +1,15 @@
 //! The JSON of push events and their withdrawals.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use magpie_codec::{ClusterMark, MessageId, TopicName};
+use magpie_codec::{ClusterMark, Message, MessageId, MessageProperties, TopicName, UserProperties};
 use magpie_partitions::proto::Recipient;
-use magpie_state::{PartitionId, Position};
+use magpie_state::{PartitionId, Position, Publish, preview_properties};
 use serde::Serialize;
 
 use super::preview::Previews;
@@ -24,10 +26,19 @@ pub(super) struct Events {
     pub(super) payloads: Vec<Bytes>,
     /// One for each payload.
     pub(super) sent: Vec<SentEvent>,
+    /// One for each payload; `None` if that has no preview.
+    pub(super) sources: Vec<Option<Sources>>,
     /// The number of clients that they name.
     pub(super) clients: u64,
     /// The round continues here.
     pub(super) next: Place,
+}
+
+/// Ties an event to the message that it previews, so that the text does not outlast that message.
+#[derive(Debug)]
+pub(super) struct Sources {
+    properties: UserProperties,
+    expires_ms: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -43,7 +54,7 @@ struct Event<'a> {
     count: u64,
     payload_bytes: usize,
     #[serde(flatten)]
-    preview: Option<Preview<'a>>,
+    preview: Option<&'a Preview<'a>>,
     #[serde(flatten)]
     named: Named<'a>,
     /// Maps the named users who have an unread mention to its id.
@@ -92,6 +103,7 @@ pub(super) fn compose(
     let mut events = Events {
         payloads: Vec::new(),
         sent: Vec::new(),
+        sources: Vec::new(),
         clients: 0,
         next: page.next,
     };
@@ -115,6 +127,7 @@ pub(super) fn compose(
         let names = Vec::from_iter(named.iter().map(name_of));
         let senders = summary.senders.newest.iter();
         let (payload_bytes, preview) = previews.of(summary);
+        let preview = preview.map(|start| Preview::new(start, payload_bytes));
         let payload = json(&Event {
             topic: summary.newest.topic.as_str(),
             id: id_of(summary.newest.position),
@@ -127,14 +140,28 @@ pub(super) fn compose(
             more_senders: summary.senders.has_more,
             count: summary.count,
             payload_bytes,
-            preview: preview.map(|start| Preview::new(start, payload_bytes)),
+            preview: preview.as_ref(),
             named: Named::new(&names, summary.by_membership),
             mentions: named
                 .iter()
                 .filter_map(|it| Some((&*it.client, mention_id(it)?)))
                 .collect(),
         });
-        bytes += payload.len();
+        let sources = preview.map(|preview| {
+            let edit = previews.edit_of(summary);
+            // The event must outlast an erasure that leaves any message to report.
+            let range = (summary.count > 1 || edit.is_some()).then(|| preview.range_in(&payload));
+            let versions = [(summary.newest.position, summary.sender.as_ref())];
+            let versions = versions.into_iter().chain(edit);
+            let versions = versions.map(|(at, by)| (MessageId::new(partition.0, at.0, mark), by));
+            Sources {
+                properties: preview_properties(&summary.newest.topic, versions, range),
+                expires_ms: summary.all_expire_ms,
+            }
+        });
+        let properties = sources.iter().flat_map(|it| &it.properties);
+        bytes += payload.len() + properties.map(|it| it.1.len()).sum::<usize>();
+        events.sources.push(sources);
         events.payloads.push(payload.into());
         let mut positions = BTreeSet::from([summary.newest.position]);
         positions.extend(senders.map(|it| it.1));
@@ -155,6 +182,29 @@ pub(super) fn compose(
         }
     }
     events
+}
+
+/// The events as messages with their sources.
+pub(super) fn with_sources(
+    partition: PartitionId,
+    payloads: Vec<Bytes>,
+    sources: Vec<Option<Sources>>,
+    now_ms: u64,
+) -> Vec<Publish> {
+    let topic = TopicName::try_from(format!("$events/push/{partition}")).expect("no wildcard");
+    let left_s = |at_ms: u64| at_ms.saturating_sub(now_ms).div_ceil(1000).max(1);
+    let publish = |(payload, sources): (Bytes, Option<Sources>)| {
+        let properties = sources.map(|it| MessageProperties {
+            expiry_interval_s: it.expires_ms.and_then(|at| left_s(at).try_into().ok()),
+            user_properties: it.properties,
+            ..MessageProperties::default()
+        });
+        Publish::from_broker(Arc::new(Message {
+            properties: properties.map(Box::new),
+            ..Message::new(topic.clone(), payload)
+        }))
+    };
+    payloads.into_iter().zip(sources).map(publish).collect()
 }
 
 /// The withdrawal for the first of `names`, and how many of them it has.
@@ -205,6 +255,16 @@ impl<'a> Preview<'a> {
                 truncated,
             },
         }
+    }
+
+    /// The bytes of its fields in the JSON of an event, with the comma that precedes them. No
+    /// other part can equal them, because only `truncated` has that name and a Boolean value.
+    fn range_in(&self, event: &[u8]) -> Range<usize> {
+        let object = json(self);
+        let fields = &object[1..object.len() - 1];
+        let start = event.windows(fields.len()).position(|it| it == fields);
+        let start = start.expect("the event has this preview");
+        start - 1..start + fields.len()
     }
 }
 

@@ -40,6 +40,12 @@ impl Previews {
             Some(Some(edit)) => (edit.payload_bytes, Some(&edit.preview)),
         }
     }
+
+    /// The position and the sender of the edit that the preview of a message shows.
+    pub(super) fn edit_of(&self, summary: &Summary) -> Option<(Position, Option<&Text>)> {
+        let edit = self.0.get(&summary.newest.position)?.as_ref()?;
+        Some((edit.position, edit.sender.as_ref()))
+    }
 }
 
 impl Edit {

@@ -37,6 +37,8 @@ pub(super) struct Summary {
     /// The number of messages in the round.
     pub(super) count: u64,
     pub(super) senders: Senders,
+    /// When all those messages have expired; `None` if one never does.
+    pub(super) all_expire_ms: Option<u64>,
     /// The other fields describe the newest message.
     pub(super) published_ms: u64,
     pub(super) expires_ms: Option<u64>,
@@ -288,6 +290,7 @@ impl Round {
         let (topic, payload) = (&publish.message.topic, &publish.message.payload);
         let mut mentions = BTreeMap::new();
         let mut senders = Senders::default();
+        let mut all_expire_ms = publish.expires_ms();
         let (topic, count, by_others, for_sender) = match self.topics.remove(topic) {
             None => (topic.compact(), 0, Position::START, None),
             Some(mut before) => {
@@ -298,6 +301,8 @@ impl Round {
                     true => before.newest.by_others,
                     false => before.newest.position,
                 };
+                let both = all_expire_ms.zip(before.all_expire_ms);
+                all_expire_ms = both.map(|(a, b)| a.max(b));
                 let (topic, count, earlier) = (
                     before.newest.topic.clone(),
                     before.count,
@@ -324,6 +329,7 @@ impl Round {
             by_membership: self.member_filters.iter().any(|it| it.matches(&topic)),
             count: count + 1,
             senders,
+            all_expire_ms,
             published_ms: publish.published_ms,
             expires_ms: publish.expires_ms(),
             sender,

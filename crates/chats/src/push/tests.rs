@@ -3,7 +3,7 @@ use magpie_codec::{
     TopicName,
 };
 use magpie_partitions::{Later, proto};
-use magpie_state::{Epoch, Extensions, Publish, Reach};
+use magpie_state::{Epoch, ErasedBy, Extensions, Publish, Reach, Source};
 use serde_json::{Value, json};
 
 use super::recipients::Page;
@@ -96,6 +96,32 @@ fn an_event_describes_the_newest_message_that_has_not_expired() {
     assert_eq!(event_of(round_of(0, &messages)), expected);
     let (summaries, _) = round_of(0, &messages).remaining(None);
     assert_eq!(summaries[0].newest.by_others, Position(1));
+}
+
+#[test]
+fn an_erasure_takes_only_the_preview_from_an_event_that_reports_other_messages() {
+    let published = |preview_bytes, messages: &[Publish]| {
+        let page = Page::merge(vec![reply(&[(0, "a")], false)], 1).expect("complete");
+        let (summaries, _) = round_of(preview_bytes, messages).remaining(None);
+        let events = compose(&summaries, page, usize::MAX);
+        let mut events = event::with_sources(HERE, events.payloads, events.sources, 3000);
+        events.pop().expect("an event").message
+    };
+    for payload in [&b"\"truncated\":true"[..], b"\xff"] {
+        let messages = [60, 30].map(|expiry_s| publish("chat/1", "phone", payload, Some(expiry_s)));
+        let event = published(100, &messages);
+        let source = Source {
+            topic: "chat/1",
+            sender: "ann",
+            position: Position(2),
+        };
+        assert!(Source::all_of(&event).eq([source]));
+        assert_eq!(event.expiry_interval_s(), Some(58));
+        let remains = ErasedBy::Source.remains(&event).expect("an event");
+        assert_eq!(remains.payload, published(0, &messages).payload);
+        let single = published(100, &messages[..1]);
+        assert_eq!(ErasedBy::Source.remains(&single), None);
+    }
 }
 
 /// The event of one message by each of these senders.

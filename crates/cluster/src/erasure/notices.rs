@@ -3,15 +3,18 @@
 //! A notice is a quiet message without a sender. It follows its erasure on all nodes, or a device would fetch the text again. A request that
 //! fails in between is repeated, and then announces its own, later erasure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, try_join_all};
+use magpie_archive::HistorySelection;
 use magpie_codec::{
     ERASED_PROPERTY, Message, MessageId, MessageProperties, QUIET_PROPERTY, Text, TopicName,
 };
 use magpie_state::{Erasure, PartitionId, Position, Publish, Record, Version, name_digest};
+use tokio::time::timeout;
 
 use super::Eraser;
 use crate::Error;
@@ -20,9 +23,14 @@ use crate::Error;
 const UPTO_PROPERTY: &str = "magpie-erased-upto";
 /// The most notices in one commit.
 const NOTICES_MAX: usize = 256;
+/// The longest search for the chats in which a user has written, and the most chats in one read.
+const SEARCHED_WITHIN: Duration = Duration::from_secs(10);
+const SEARCHES_MAX: usize = 32;
 
 impl Eraser {
-    /// Stores the chats in which the erasure of a user is to be announced. Call it before removing the user's memberships.
+    /// Stores the chats in which the request announces the erasure of a user: those that have a
+    /// message of that user. Any other notice would reveal a reader. Call it before removing the
+    /// user's memberships.
     ///
     /// # Errors
     /// The user's partition has no leader, or does not answer. Retrying is safe.
@@ -32,9 +40,55 @@ impl Eraser {
             let chats = memberships
                 .iter()
                 .flat_map(|it| TopicName::try_from(it.filter.as_str()));
-            let chats = Vec::from_iter(chats.filter(|it| self.history.announces_erasures(it)));
-            self.memberships.set_erased_chats(user, &chats, true).await
+            let mut by_partition = BTreeMap::<_, Vec<_>>::new();
+            for chat in chats.filter(|it| self.history.announces_erasures(it)) {
+                let partition = self.partitions.of_topic(&chat);
+                by_partition.entry(partition).or_default().push(chat);
+            }
+            let mut written = Vec::new();
+            let searching = async {
+                for (partition, chats) in by_partition {
+                    let _ = self
+                        .find_written(user, partition, chats, &mut written)
+                        .await;
+                }
+            };
+            // The search for former chats covers whatever this one does not decide.
+            let _ = timeout(SEARCHED_WITHIN, searching).await;
+            self.memberships
+                .set_erased_chats(user, &written, true)
+                .await
         })
+    }
+
+    /// Adds those of a partition's chats to `written` whose history has a message of the user.
+    async fn find_written(
+        &self,
+        user: &Text,
+        partition: PartitionId,
+        chats: Vec<TopicName>,
+        written: &mut Vec<TopicName>,
+    ) -> Result<(), Error> {
+        let mut open = VecDeque::from_iter(chats.into_iter().map(|chat| (chat, None)));
+        while !open.is_empty() {
+            let some = Vec::from_iter(open.drain(..open.len().min(SEARCHES_MAX)));
+            let searches = Vec::from_iter(some.iter().map(|(chat, after)| HistorySelection {
+                after: Option::clone(after),
+                only_sender: Some(user.clone()),
+                only_count: true,
+                accepts_awaited: true,
+                ..HistorySelection::new(chat.clone().into(), 1)
+            }));
+            let pages = self.history.read(partition, &searches).await?;
+            for ((chat, _), page) in some.into_iter().zip(pages) {
+                if page.count > 0 {
+                    written.push(chat);
+                } else if page.next.is_some() && !page.is_awaited {
+                    open.push_back((chat, page.next));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// The topics in which an erasure may be announced. Read them before it is committed.
@@ -109,7 +163,10 @@ impl Eraser {
             Erasure::Sender(user) => {
                 format!("user:{}", name_digest(user.as_bytes()).escape_ascii())
             }
-            Erasure::Expired { .. } | Erasure::Leftovers { .. } | Erasure::FormerMembers => {
+            Erasure::Expired { .. }
+            | Erasure::Leftovers { .. }
+            | Erasure::FormerMembers
+            | Erasure::Copies(..) => {
                 return None;
             }
         };

@@ -115,6 +115,18 @@ impl RecentErasures {
         self.look_up(partition, position, message)
     }
 
+    /// Whether the source of a copy is erased. `partition` is that of the source.
+    pub(crate) fn hides_source(
+        &self,
+        partition: PartitionId,
+        source: magpie_state::Source<'_>,
+    ) -> bool {
+        let generations = self.generations.read();
+        let all = generations.iter().flat_map(|it| &it.erasures);
+        all.filter_map(|it| it.get(&partition))
+            .any(|it| it.hides_source(source))
+    }
+
     fn look_up(
         &self,
         partition: PartitionId,

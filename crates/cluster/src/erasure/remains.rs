@@ -1,4 +1,5 @@
-//! Publishes the remains of erased deletes and edits again, for the readers that would lose them.
+//! Publishes the remains of erased deletes, edits and push events again, for the readers that
+//! would lose them.
 
 use std::sync::Arc;
 

@@ -9,7 +9,8 @@ use magpie_partitions::query::partition_id;
 use magpie_partitions::stream::Done;
 use magpie_rpc::Purpose;
 use magpie_state::{
-    ConnectionRecord, ErasedBy, Erasure, LogMessage, NodeId, PartitionId, Position, Record, Version,
+    ConnectionRecord, ErasedBy, Erasure, LogMessage, NodeId, PartitionId, Position, Record,
+    Version, partition_of,
 };
 use tokio::time::{Instant, timeout};
 use tonic::Status;
@@ -22,6 +23,9 @@ use crate::{Error, HISTORY_AWAITED};
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// How long a node waits for its replica to apply an erasure. If that lags further, the check of each delivery hides the messages.
 const APPLIED_WITHIN: Duration = Duration::from_secs(1);
+/// How long a request waits for its erasure to reach the copies of its messages. It reaches them in
+/// any case, but a backup keeps an outbox from draining.
+const FORWARDED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The erasures of a partition whose messages may still be on a disk.
 #[derive(Debug, Clone)]
@@ -78,13 +82,15 @@ impl Eraser {
                 Erasure::Sender(_)
                 | Erasure::Expired { .. }
                 | Erasure::Leftovers { .. }
-                | Erasure::FormerMembers => {
+                | Erasure::FormerMembers
+                | Erasure::Copies(..) => {
                     self.retained.settle(&[TopicFilter::from_static("#")]).await;
                     if let Erasure::Sender(user) = &erasure {
                         self.forget_connections(user).await?;
                     }
-                    self.drain_outboxes().await?;
-                    Vec::from_iter(self.partitions.all())
+                    let all = Vec::from_iter(self.partitions.all());
+                    self.drain_outboxes(&all).await?;
+                    all
                 }
             };
             // So may the copies of QoS 0 messages, but none that already has an id.
@@ -113,6 +119,9 @@ impl Eraser {
                     "the erasure is committed, but a node has not confirmed it; repeat the request",
                 )
             })?;
+            if self.control.allows(Version::COPY_ERASURES) {
+                let _ = timeout(FORWARDED_WITHIN, self.drain_outboxes(&partitions)).await;
+            }
             let positions = partitions.into_iter().zip(positions).collect();
             self.announce(&erasure, &topics, &positions).await?;
             is_settled.then_some(()).ok_or(Error::Unknown(
@@ -131,11 +140,12 @@ impl Eraser {
         Box::pin(async move {
             self.check_format()?;
             let deadline = magpie_task::deadline(Instant::now(), within);
-            self.drain_outboxes().await?;
-            let (partitions, flush) = (
-                Vec::from_iter(self.partitions.all()),
-                Erasure::Leftovers { is_urgent: true },
-            );
+            let partitions = Vec::from_iter(self.partitions.all());
+            // An erasure passes two outboxes on its way to the dead letter of a push event.
+            for _ in 0..2 {
+                self.drain_outboxes(&partitions).await?;
+            }
+            let flush = Erasure::Leftovers { is_urgent: true };
             let until_ms = self.partitions.clock.earlier().ms();
             if self.control.allows(Version::EXPIRY_ERASURE) && until_ms > 0 {
                 self.commit_erasure(&partitions, &Erasure::Expired { until_ms }, until_ms)
@@ -213,7 +223,19 @@ impl Eraser {
         position: Position,
         message: &Message,
     ) -> Option<ErasedBy> {
-        self.recent_erasures.reason(partition, position, message)
+        let reason = self.recent_erasures.reason(partition, position, message);
+        // Only the broker publishes there, so no client can probe for erasures with false sources.
+        if message.properties.is_some() && message.topic.as_str().starts_with("$events/") {
+            return reason.or_else(|| self.has_erased_source(message).then_some(ErasedBy::Source));
+        }
+        reason
+    }
+
+    fn has_erased_source(&self, copy: &Message) -> bool {
+        magpie_state::Source::all_of(copy).any(|it| {
+            let partition = partition_of(it.topic, self.partitions.count());
+            self.recent_erasures.hides_source(partition, it)
+        })
     }
 
     /// Call for each message of a tail. If it is a delete, [`erased_by`](Self::erased_by) covers its original from now on.
@@ -303,12 +325,9 @@ impl Eraser {
         sessions.hide(request).await.is_ok()
     }
 
-    /// Waits until the wills and events that are in the outboxes now have reached their topics' partitions.
-    async fn drain_outboxes(&self) -> Result<(), Error> {
-        let drained = self
-            .partitions
-            .all()
-            .map(|it| self.erasure_status(it, true));
+    /// Waits until the records that are in these outboxes now have reached their partitions.
+    async fn drain_outboxes(&self, partitions: &[PartitionId]) -> Result<(), Error> {
+        let drained = Vec::from_iter(partitions.iter().map(|it| self.erasure_status(*it, true)));
         try_join_all(drained).await.map(drop)
     }
 

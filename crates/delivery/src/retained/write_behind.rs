@@ -247,6 +247,22 @@ impl WriteBehind {
         }
     }
 
+    /// Returns when the stream has all messages that were queued or noted before the call.
+    pub(crate) async fn submit_all(&self) {
+        let noted = self.shared.table.lock().noted(None);
+        for given_up in noted {
+            given_up.cancelled().await;
+        }
+        self.go_on(true);
+        let is_submitted = {
+            let table = self.shared.table.lock();
+            table.waiting.is_empty() && !table.is_queuing
+        };
+        if !is_submitted {
+            self.answers(None).await;
+        }
+    }
+
     /// Registers a message of `topic` that is delivered in the direct class. Its connection will submit it, or queue it here later.
     pub(crate) fn note(&self, topic: &TopicName) -> RetainedSlot {
         RetainedSlot {

@@ -15,7 +15,7 @@ const BYTES_MAX: u64 = 4 << 20;
 pub struct ErasedKept {
     /// In ascending order.
     pub positions: Vec<Position>,
-    /// The remains of the deletes and edits among them.
+    /// The remains of the deletes, edits and push events among them.
     pub remains: Vec<(Position, Publish)>,
     /// The last message that was checked.
     pub last: Position,

@@ -13,8 +13,8 @@ use super::sessions::{Loss, QueuedMessage};
 use super::{BackfillStep, RecordLimits};
 use crate::wire::{Decoded, Wire, finish, layout, read_u8};
 use crate::{
-    DecodeError, Epoch, JoinId, LostTopic, NodeIncarnation, PartitionId, Position, ShareGroupId,
-    Version,
+    DecodeError, Epoch, JoinId, LostTopic, NodeIncarnation, PartitionId, Position, Publish,
+    ShareGroupId, Version,
 };
 
 /// A command of a partition's log, proposed by its leader. [`version`](Self::version) gives the data format that it needs.
@@ -178,6 +178,14 @@ pub enum PartitionCommand {
     Sinks(Box<super::SinkCommand>),
     /// Publishes push events, and moves their [cursor](super::PartitionState::push_cursor).
     Push(Box<PushStep>),
+    /// As [`Push`](Self::Push), for events whose properties name the [sources](crate::Source) of
+    /// their previews. Since data format 9.
+    PushPreviews {
+        /// It has no events of its own.
+        step: Box<PushStep>,
+        /// The events. Only their messages count.
+        events: Vec<Publish>,
+    },
     /// Publishes withdrawals of push events, and moves their
     /// [cursor](super::PartitionState::withdrawal_cursor). Since data format 8.
     Withdraw(Box<PushStep>),
@@ -288,6 +296,7 @@ layout! {
         35 => EmitConnectionEvents { now_ms, is_on },
         40 => Push(step),
         41 => Withdraw(step),
+        42 => PushPreviews { step, events },
         50 => FlagLoss { topics },
         51 => FlagReaders { targets, upto },
         60 => History(command),

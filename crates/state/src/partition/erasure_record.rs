@@ -348,7 +348,7 @@ impl ErasureRecord {
 /// A page has erasures of one kind: single messages, whole topics and users, or expiries.
 const fn kind_of(recorded: &RecordedErasure) -> u8 {
     match recorded.erasure {
-        Erasure::Message(..) => 0,
+        Erasure::Message(..) | Erasure::Copies(..) => 0,
         Erasure::Topic(_) | Erasure::Sender(_) => 1,
         Erasure::Expired { .. } | Erasure::Leftovers { .. } | Erasure::FormerMembers => 2,
     }

@@ -29,6 +29,9 @@ const DELETES_BYTES_MAX: usize = ERASURE_BYTES_MAX / 2;
 /// The share of one user: about 7,000 deletes.
 const USER_BYTES_MAX: usize = DELETES_BYTES_MAX / 8;
 
+/// The erasures of copies have a limit of their own, so that they displace no others.
+const COPIES_BYTES_MAX: usize = ERASURE_BYTES_MAX / 2;
+
 /// The key of the row with the first erasure that is not announced.
 const UNANNOUNCED: [u8; 2] = [table::ERASURE, 0];
 
@@ -81,6 +84,7 @@ pub struct PendingErasures {
     index: Erasures,
     bytes: usize,
     deferrable_bytes: usize,
+    copies_bytes: usize,
     /// By the digest of the user name.
     holdings: Holdings,
 }
@@ -174,7 +178,12 @@ impl PendingErasures {
                 usage.own + more <= USER_BYTES_MAX as u64
                     && usage.admits(more, DELETES_BYTES_MAX as u64, version)
             }
-            None if new.erasure.names_messages() => fits(self.bytes, ERASURE_BYTES_MAX),
+            None if matches!(new.erasure, Erasure::Copies(..)) => {
+                fits(self.copies_bytes, COPIES_BYTES_MAX)
+            }
+            None if new.erasure.names_messages() => {
+                fits(self.bytes - self.copies_bytes, ERASURE_BYTES_MAX)
+            }
             // An operator must be able to force a flush while the list is full.
             None => fits(self.bytes, 2 * ERASURE_BYTES_MAX),
         }
@@ -187,7 +196,7 @@ impl PendingErasures {
     /// The memory that counts towards the limit on deletes. They must not wait for the rewrite of old history.
     fn delete_bytes(&self, version: Version) -> usize {
         if version >= Version::DEFERRED_ERASURES {
-            self.bytes - self.deferrable_bytes
+            self.bytes - self.deferrable_bytes - self.copies_bytes
         } else {
             self.bytes
         }
@@ -227,6 +236,9 @@ impl PendingErasures {
         self.bytes += pending.erasure.bytes();
         if pending.erasure.is_deferrable() {
             self.deferrable_bytes += pending.erasure.bytes();
+        }
+        if matches!(pending.erasure, Erasure::Copies(..)) {
+            self.copies_bytes += pending.erasure.bytes();
         }
         if let Some(user) = pending.user {
             self.holdings

@@ -123,6 +123,11 @@ impl KnownErasures {
         }
         state.prepare_sessions();
         let (filter, changed) = (&self.filter, &mut state.changed);
+        // The restore seals these batches after it has numbered the others.
+        for recorded in self.all.values().filter(|it| it.at > end) {
+            let copies = &state.copy_topics;
+            copies.forward_recorded(&recorded.erasure, now_ms, &mut state.outbox, changed);
+        }
         state
             .retained
             .erase_if(|message, at| filter.reason(message, at).is_some(), changed);

@@ -266,6 +266,7 @@ impl Outbox {
     pub(super) fn renumber(&mut self, taken: impl Fn(PartitionId) -> u64) {
         let before = std::mem::take(self);
         self.configured = before.configured;
+        self.open = before.open;
         for (target, mut queue) in before.by_target {
             let pending = queue.batches.split_off(&(taken(target) + 1));
             for (seq, batch) in (1..).zip(pending.into_values()) {

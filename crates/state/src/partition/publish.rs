@@ -3,6 +3,7 @@
 
 use magpie_codec::QoS;
 
+use super::copy_topics::CopyTopics;
 use super::erasures::{PendingErasure, PendingErasures};
 use super::expiries::Expiries;
 use super::fences::Fences;
@@ -12,7 +13,9 @@ use super::memory::Headroom;
 use super::received::{PacketIdCheck, Received};
 use super::retained::{RetainOutcome, RetainedMessages};
 use super::retained_order::{Clearings, LastWrite};
-use super::{Changed, HistoryState, Outcome, PartitionLimits, PartitionState, Rejection, Schedule};
+use super::{
+    Changed, HistoryState, Outbox, Outcome, PartitionLimits, PartitionState, Rejection, Schedule,
+};
 use crate::{
     ClientId, Condition, Dedup, Erasure, NodeIncarnation, Position, Publish, PublishKey, Reach,
     ScheduleRecord, Version,
@@ -39,6 +42,8 @@ pub(super) struct MessageHandler<'a> {
     scheduled: &'a mut Schedule,
     expiries: &'a mut Expiries,
     pub(super) erasures: &'a mut PendingErasures,
+    copy_topics: &'a CopyTopics,
+    outbox: &'a mut Outbox,
     history: &'a HistoryState,
     history_quota: &'a mut HistoryQuota,
     limits: &'a PartitionLimits,
@@ -76,6 +81,8 @@ impl PartitionState {
             scheduled: &mut self.scheduled,
             expiries: &mut self.expiries,
             erasures: &mut self.erasures,
+            copy_topics: &self.copy_topics,
+            outbox: &mut self.outbox,
             history: &self.history,
             history_quota: &mut self.history_quota,
             limits: &self.limits,
@@ -340,6 +347,12 @@ impl MessageHandler<'_> {
             self.retain(at, is_awaited, &unpublished)?;
         }
         effect?;
+        if publish.retain
+            && publish.reach == Reach::ArchiveOnly
+            && self.version >= Version::COPY_ERASURES
+        {
+            self.retained.note_stored(at, publish, self.changed);
+        }
         if let Some(erasure) = erasure {
             self.add_erasure(at, erasure);
         }
@@ -391,6 +404,8 @@ impl MessageHandler<'_> {
     pub(super) fn add_erasure(&mut self, at: Position, new: PendingErasure) {
         self.retained.erase_all(&new.erasure, self.changed);
         self.scheduled.erase(&new.erasure, self.changed);
+        self.copy_topics
+            .forward(&new.erasure, new.at_ms, self.outbox, self.changed);
         if let Erasure::Expired { until_ms } = new.erasure {
             self.expiries.pass(until_ms, self.changed);
         }

@@ -167,6 +167,7 @@ impl PartitionState {
             history_quota: _,
             topic_memberships: _,
             push_cursors: _,
+            copy_topics: _,
             events: _,
             skipped: _,
             retained: _,

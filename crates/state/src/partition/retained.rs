@@ -13,8 +13,8 @@ use super::retained_order::{Clearings, LastWrite, may_be_outdated_by};
 use super::{Changed, PartitionLimits, table};
 use crate::wire::read_u64;
 use crate::{
-    Archived, DecodeError, Erasure, Extensions, Position, Publish, PublishHead, Record, Version,
-    encode_publish,
+    Archived, DecodeError, Erasure, Extensions, Position, Publish, PublishHead, Reach, Record,
+    Version, encode_publish,
 };
 
 /// The most expired messages that one command removes, to keep `apply` short. All replicas must use the same value.
@@ -195,6 +195,18 @@ impl RetainedMessages {
         }
     }
 
+    /// Gives a retained QoS 0 message the id of its stored copy, which follows it in the log.
+    pub(super) fn note_stored(&mut self, at: Position, copy: &Publish, changed: &mut Changed) {
+        let topic = &copy.message.topic;
+        let known = self.by_topic.get(topic.as_str()).and_then(Entry::read);
+        let Some(mut known) = known.filter(|it| is_stored_as(&it.publish, copy)) else {
+            return;
+        };
+        known.publish.extensions.stored_at = Some(at);
+        self.insert(topic, Entry::new(known.position, &known.publish));
+        changed.insert(key(topic.as_str()));
+    }
+
     /// Whether a publish removes a message that is retained now.
     pub(super) fn is_cleared_by(&self, publish: &Publish) -> bool {
         let message = &publish.message;
@@ -218,6 +230,7 @@ impl RetainedMessages {
                 let known = self.by_topic.get(topic.as_str());
                 let is_that = known.is_some_and(|it| {
                     it.position() == *position
+                        || it.stored_at() == Some(*position)
                         || Archived::of_record(it.record()).and_then(|it| it.edits())
                             == Some(*position)
                 });
@@ -229,7 +242,7 @@ impl RetainedMessages {
                 own.map(|(topic, _)| topic.clone()).collect()
             }
             Erasure::Expired { until_ms } => return self.expire(*until_ms, changed),
-            Erasure::Leftovers { .. } | Erasure::FormerMembers => Vec::new(),
+            Erasure::Leftovers { .. } | Erasure::FormerMembers | Erasure::Copies(..) => Vec::new(),
         };
         for topic in topics {
             if self.remove(topic.as_str()) {
@@ -245,7 +258,9 @@ impl RetainedMessages {
         changed: &mut Changed,
     ) {
         let erased = self.by_topic.iter().filter(|(_, it)| {
-            Archived::of_record(it.record()).is_some_and(|parts| is_erased(&parts, it.position()))
+            let mut positions = [it.position()].into_iter().chain(it.stored_at());
+            Archived::of_record(it.record())
+                .is_some_and(|parts| positions.any(|at| is_erased(&parts, at)))
         });
         for topic in Vec::from_iter(erased.map(|(topic, _)| topic.clone())) {
             self.remove(topic.as_str());
@@ -488,6 +503,10 @@ impl Entry {
         Position(u64::from_le_bytes(*position))
     }
 
+    fn stored_at(&self) -> Option<Position> {
+        self.read()?.publish.extensions.stored_at
+    }
+
     fn record(&self) -> &[u8] {
         &self.row[size_of::<u64>()..]
     }
@@ -537,6 +556,16 @@ fn bare_memory(publish: &Publish) -> u64 {
         ..publish.clone()
     };
     Entry::new(Position::START, &bare).memory(publish.message.topic.as_str())
+}
+
+/// Whether `copy` is the stored copy of a retained message.
+fn is_stored_as(retained: &Publish, copy: &Publish) -> bool {
+    retained.published_ms == copy.published_ms
+        && retained.qos == copy.qos
+        && retained.reach == Reach::RetainedOnly
+        && retained.client == copy.client
+        && retained.epoch == copy.epoch
+        && retained.message == copy.message
 }
 
 fn key(topic: &str) -> Vec<u8> {

@@ -35,6 +35,7 @@ impl PartitionState {
             .chain(self.predecessors.keys())
             .chain(self.connections.keys())
             .chain(self.erasures.keys())
+            .chain(self.copy_topics.key())
             .chain(self.erasure_record.keys())
             .chain(self.topic_memberships.keys())
             .chain(self.share_groups.keys())
@@ -76,6 +77,7 @@ impl PartitionState {
             table::CONNECTION => self.connections.value(key),
             table::AWAITED_HISTORY => self.history.awaited.map(|it| it.to_row()),
             table::ERASURE => self.erasures.value(key),
+            table::COPY_TOPICS => self.copy_topics.value(),
             table::ERASURE_RECORD => self.erasure_record.value(key),
             table::ERASURE_PAGE => self.erasure_record.page(key),
             table::SHARE_GROUP => self.share_groups.value(key),
@@ -139,6 +141,7 @@ impl PartitionState {
                 read_whole(value, "awaited history").map(|it| self.history.awaited = Some(it))
             }
             table::ERASURE => self.erasures.load(key, value),
+            table::COPY_TOPICS => self.copy_topics.load(value),
             table::ERASURE_RECORD => self.erasure_record.load(&key, value),
             table::ERASURE_PAGE => Ok(()),
             table::SHARE_GROUP => self.share_groups.load(key, value),

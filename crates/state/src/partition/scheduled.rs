@@ -182,7 +182,8 @@ impl Schedule {
             Erasure::Sender(_)
             | Erasure::Expired { .. }
             | Erasure::Leftovers { .. }
-            | Erasure::FormerMembers => return,
+            | Erasure::FormerMembers
+            | Erasure::Copies(..) => return,
         };
         let is_named = |it: Archived<'_>| {
             topic.is_some_and(|topic| topic.as_str().as_bytes() == it.topic)

@@ -16,10 +16,8 @@ use magpie_codec::{Message, QoS, TopicFilter, TopicName};
 
 use super::qos0::Qos0Periods;
 use super::skipped::Skipped;
-use super::{
-    Append, Changed, Outbox, PartitionState, Periods, Queueable, SeriesSpec, archivable, table,
-};
-use crate::{Position, Publish, Record, Version};
+use super::{Append, Changed, PartitionState, Periods, Queueable, SeriesSpec, archivable, table};
+use crate::{Position, Version};
 
 /// The most gaps of one backlog. A replica archives a gap within moments, so forgetting an old one changes nothing.
 const GAPS_MAX: usize = 16;
@@ -144,21 +142,20 @@ impl PartitionState {
 }
 
 impl Sinks {
+    /// Returns the dead letter to publish.
     pub(super) fn apply(
         &mut self,
         index: u64,
         command: SinkCommand,
-        outbox: &mut Outbox,
         changed: &mut Changed,
-    ) {
+    ) -> Option<Arc<Message>> {
         changed.insert(vec![table::SINKS]);
         match command {
-            SinkCommand::Rules(rules) => self.adopt(index, rules),
-            SinkCommand::Step(step) => {
-                if let Some(message) = self.step(step) {
-                    outbox.send(&dead_letter_record(message), changed);
-                }
+            SinkCommand::Rules(rules) => {
+                self.adopt(index, rules);
+                None
             }
+            SinkCommand::Step(step) => self.step(step),
         }
     }
 
@@ -300,8 +297,4 @@ impl SinkCursor {
     pub const fn after(done: u64) -> Self {
         Self { done, window: None }
     }
-}
-
-fn dead_letter_record(message: Arc<Message>) -> Record {
-    Record::Publish(Publish::from_broker(message))
 }

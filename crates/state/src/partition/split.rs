@@ -202,6 +202,7 @@ impl Children<'_> {
             topic_memberships,
             outbox,
             push_cursors,
+            copy_topics,
             history,
             sinks,
             erasures,
@@ -253,6 +254,7 @@ impl Children<'_> {
             child.erasure_record.clone_from(erasure_record);
             child.expiries.clone_from(expiries);
             child.push_cursors.clone_from(push_cursors);
+            child.copy_topics.clone_from(copy_topics);
             (child.limits, child.version) = (*limits, *version);
         }
         connections.split(self);

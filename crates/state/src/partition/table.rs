@@ -16,6 +16,7 @@ pub(super) const EVENTS: u8 = b'e';
 pub(super) const WAITING: u8 = b'w';
 pub(super) const COOLDOWN: u8 = b'Q';
 pub(super) const PUSH_CURSOR: u8 = b'P';
+pub(super) const COPY_TOPICS: u8 = b'J';
 /// The row without a position records their progress.
 pub(super) const ERASURE: u8 = b'E';
 /// The summaries of the record's pages. The row without a number records from where on it is complete.

@@ -4,6 +4,7 @@ mod amendments;
 mod certificates;
 mod cohorts;
 mod connections;
+mod copies;
 mod deliveries;
 mod digest;
 mod directory;

@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes};
 use magpie_codec::{Message, Text, TopicName};
 
 use crate::wire::{Wire, layout, read, read_compact};
-use crate::{Archived, DecodeError, ErasedBy, Position, RecordFate};
+use crate::{Archived, DecodeError, ErasedBy, Position, RecordFate, Source, SourceKey};
 
 /// The messages to erase. An erasure covers only those that precede it in the partition's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,6 +32,9 @@ pub enum Erasure {
     /// As leftovers that are not urgent, including the memberships that have ended. It follows the
     /// erasure of a topic, whose members are in all partitions. Since data format 7.
     FormerMembers,
+    /// The messages of a topic that repeat the text of a [source](Source) with this key. The
+    /// partition of that source sends it. Since data format 9.
+    Copies(TopicName, SourceKey),
 }
 
 /// Erasures of one partition, indexed by what they hide. Cheap to clone.
@@ -64,6 +67,9 @@ struct Index {
     /// Each with the position of its latest erasure.
     topics: BTreeMap<Bytes, Position>,
     senders: BTreeMap<Bytes, Position>,
+    /// The two parts of the erasures of copies, in the same form.
+    copy_topics: BTreeMap<Bytes, Position>,
+    sources: BTreeMap<SourceKey, Position>,
 }
 
 layout! {
@@ -74,6 +80,7 @@ layout! {
         4 => Leftovers { is_urgent },
         5 => Expired { until_ms },
         6 => FormerMembers,
+        7 => Copies(topic: read_compact, key),
     }
 }
 
@@ -91,12 +98,12 @@ impl Erasure {
         read(buf, "erasure")
     }
 
-    /// Whether it can hide a message that would be visible otherwise.
+    /// Whether it hides messages that a request or a delete has named.
     #[must_use]
     pub const fn names_messages(&self) -> bool {
         !matches!(
             self,
-            Self::Expired { .. } | Self::Leftovers { .. } | Self::FormerMembers
+            Self::Expired { .. } | Self::Leftovers { .. } | Self::FormerMembers | Self::Copies(..)
         )
     }
 
@@ -119,7 +126,9 @@ impl Erasure {
     #[must_use]
     pub fn bytes(&self) -> usize {
         let name = match self {
-            Self::Message(topic, _) | Self::Topic(topic) => topic.as_str().len(),
+            Self::Message(topic, _) | Self::Topic(topic) | Self::Copies(topic, _) => {
+                topic.as_str().len()
+            }
             Self::Sender(user) => user.len(),
             Self::Expired { .. } | Self::Leftovers { .. } | Self::FormerMembers => 0,
         };
@@ -143,17 +152,24 @@ impl Erasures {
             Erasure::Sender(user) if !user.is_empty() => {
                 raise(&mut recent.senders, [(copy(user), at)])
             }
+            Erasure::Copies(topic, key) => {
+                raise(&mut recent.copy_topics, [(copy(topic.as_str()), at)]);
+                raise(&mut recent.sources, [(*key, at)]);
+            }
             Erasure::Expired { until_ms } => {
                 let (position, known_ms) = self.expired.unwrap_or_default();
                 self.expired = Some((position.max(at), known_ms.max(*until_ms)));
             }
             _ => return,
         }
-        if recent.messages.len() + recent.topics.len() + recent.senders.len() >= RECENT_MAX {
+        let names = recent.topics.len() + recent.senders.len() + recent.sources.len();
+        if recent.messages.len() + names >= RECENT_MAX {
             let (settled, recent) = (Arc::make_mut(settled), std::mem::take(recent));
             settled.messages.extend(recent.messages);
             raise(&mut settled.topics, recent.topics);
             raise(&mut settled.senders, recent.senders);
+            raise(&mut settled.copy_topics, recent.copy_topics);
+            raise(&mut settled.sources, recent.sources);
         }
         self.end = self.end.max(at);
     }
@@ -177,7 +193,13 @@ impl Erasures {
             edits: message.edits(),
             expires_ms: message.expires_ms(),
         };
-        self.look_up(&candidate, position)
+        self.look_up(&candidate, position).or_else(|| {
+            let may_be_copy = self.has_copies_in(message.topic, position);
+            let properties = may_be_copy.then(|| message.properties())??;
+            let sources = Source::all_in(&properties, str::from_utf8(message.sender).ok()?);
+            self.hides_copy(message.topic, position, sources)
+                .then_some(ErasedBy::Source)
+        })
     }
 
     /// Their effect on the bytes of one record.
@@ -198,7 +220,10 @@ impl Erasures {
             edits: message.edits().map(Position),
             expires_ms: None,
         };
-        self.look_up(&candidate, position)
+        self.look_up(&candidate, position).or_else(|| {
+            self.hides_copy(candidate.topic, position, Source::all_of(message))
+                .then_some(ErasedBy::Source)
+        })
     }
 
     /// Whether a message is erased by its position, its topic or its sender, which is empty if it has none.
@@ -211,6 +236,33 @@ impl Erasures {
             expires_ms: None,
         };
         self.look_up(&candidate, position).is_some()
+    }
+
+    /// Whether the source of a copy is erased. These must be the erasures of its partition.
+    #[must_use]
+    pub fn hides_source(&self, source: Source<'_>) -> bool {
+        let (topic, sender) = (source.topic.as_bytes(), source.sender.as_bytes());
+        self.hides_original(topic, sender, source.position)
+    }
+
+    /// Whether the erasure of one of its sources has followed a copy into this partition.
+    pub(crate) fn hides_copy<'a>(
+        &self,
+        topic: &[u8],
+        position: Position,
+        sources: impl Iterator<Item = Source<'a>>,
+    ) -> bool {
+        self.has_copies_in(topic, position)
+            && sources.flat_map(Source::keys).any(|key| {
+                let mut erasures = self.indexes.iter().filter_map(|it| it.sources.get(&key));
+                erasures.any(|at| *at > position)
+            })
+    }
+
+    fn has_copies_in(&self, topic: &[u8], position: Position) -> bool {
+        let indexes = self.indexes.iter();
+        let mut erasures = indexes.filter_map(|it| it.copy_topics.get(topic));
+        erasures.any(|at| *at > position)
     }
 
     /// Whether a whole topic was erased after a position.
@@ -258,6 +310,7 @@ impl Erasures {
                 .iter()
                 .map(|(_, topic)| topic)
                 .chain(it.topics.keys())
+                .chain(it.copy_topics.keys())
         });
         BTreeSet::from_iter(all.map(|topic| &topic[..]))
             .into_iter()
@@ -279,6 +332,9 @@ impl Erasures {
             let known = first.entry(&topic[..]).or_insert(*position);
             *known = (*position).min(*known);
         }
+        // The erasure of copies does not know their positions.
+        let copies = self.indexes.iter().flat_map(|it| it.copy_topics.keys());
+        first.extend(copies.map(|topic| (&topic[..], 0)));
         first.into_iter().collect()
     }
 
@@ -299,9 +355,9 @@ impl Erasures {
     }
 }
 
-fn raise(
-    names: &mut BTreeMap<Bytes, Position>,
-    erased: impl IntoIterator<Item = (Bytes, Position)>,
+fn raise<K: Ord>(
+    names: &mut BTreeMap<K, Position>,
+    erased: impl IntoIterator<Item = (K, Position)>,
 ) {
     for (name, at) in erased {
         names

@@ -7,7 +7,7 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::wire::{Decoded, Wire, read, read_u8};
-use crate::{DecodeError, Version};
+use crate::{DecodeError, Position, Version};
 
 /// No second byte of flags has this value in earlier formats, which omit an empty one.
 const MARK: u8 = 0;
@@ -60,6 +60,8 @@ extensions! {
     /// The index up to which that node had seen the partition's log then. Only a retained QoS 0
     /// message has it, because no other write may be ignored for its stamp.
     3 => seen_index: u64, RETAINED_STAMPS;
+    /// In the row of a retained QoS 0 message: the position of its stored copy, and so its id.
+    13 => stored_at: Position, COPY_ERASURES;
 }
 
 impl Extensions {

@@ -115,7 +115,7 @@ impl PublishHead<'_> {
     /// [`has_control`](crate::partition::Append::has_control).
     #[must_use]
     pub fn must_read(&self, message: &Message) -> bool {
-        self.changes_retained()
+        self.retain
             || self.dedup.is_some()
             || self.has_more()
             || message.expiry_interval_s().is_some()

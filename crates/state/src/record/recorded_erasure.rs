@@ -49,6 +49,8 @@ impl RecordedErasure {
                 Erasure::Sender(Text::try_from(digest(user).as_str()).ok()?)
             }
             Erasure::Expired { .. } => erasure.clone(),
+            // A restore derives the erasures of copies from those of their sources.
+            Erasure::Copies(..) => return None,
             Erasure::Sender(_) | Erasure::Leftovers { .. } | Erasure::FormerMembers => return None,
         };
         Some(Self {

@@ -2,7 +2,8 @@
 //!
 //! Deletes, edits and notices of erasures take text away. If they vanished, that text would return,
 //! or stay on the devices that have not received them yet. So they lose only their sender and their
-//! own text. Erasing the remains again changes nothing.
+//! own text. A push event that also reports other messages loses only its preview. Erasing the
+//! remains again changes nothing.
 
 use std::sync::Arc;
 
@@ -10,12 +11,15 @@ use bytes::{Bytes, BytesMut};
 use magpie_codec::{AmendmentKind, Message, MessageProperties};
 
 use super::publish::{PROPERTIES, QOS_MASK, encode_properties};
+use super::source::without_preview;
 use crate::wire::put_bytes;
 use crate::{Archived, ClientId, PartitionId, Position, Publish};
 
 /// The reason why a message is erased. If there are several, the greatest counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ErasedBy {
+    /// The erasure of a message whose text it [repeats](crate::Source).
+    Source,
     /// The erasure of its sender, which has this position.
     Sender(Position),
     /// An erasure or a delete that names it.
@@ -39,6 +43,9 @@ impl ErasedBy {
     /// The message that readers get in place of the erased one.
     #[must_use]
     pub fn remains(self, message: &Message) -> Option<Message> {
+        if self == Self::Source {
+            return without_preview(message);
+        }
         if self == Self::Id && message.is_erasure_notice() {
             return Some(message.clone());
         }
@@ -78,7 +85,7 @@ impl ErasedBy {
 
     /// Spares most erased messages the decoding.
     fn may_leave_remains(self, archived: &Archived<'_>) -> bool {
-        self != Self::Context && archived.is_quiet()
+        self == Self::Source || (self != Self::Context && archived.is_quiet())
     }
 
     /// A client edits only its user's own messages, which are erased together with the edit.

@@ -61,6 +61,7 @@ impl Record {
             Self::EraseRetained { topic: _, owner: _ }
             | Self::Erase { erasure: Erasure::Message(_, _) | Erasure::Topic(_) | Erasure::Sender(_) | Erasure::Leftovers { is_urgent: _ }, at_ms: _ } => Version::ERASURE,
             Self::Erase { erasure: Erasure::FormerMembers, at_ms: _ } => Version::MEMBERSHIP_FILES,
+            Self::Erase { erasure: Erasure::Copies(_, _), at_ms: _ } => Version::COPY_ERASURES,
             Self::CountLost { client: _, epoch: _, messages: _ } => Version::LOSS_COUNTS,
             Self::Erase { erasure: Erasure::Expired { until_ms: _ }, at_ms: _ } => Version::EXPIRY_ERASURE,
             Self::Schedule(record) => match &**record {

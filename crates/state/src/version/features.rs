@@ -266,6 +266,9 @@ impl Version {
     pub const SCHEDULED_CERTIFICATES: Self = Self(9);
     /// A session that loses queued messages has a flag, until its client has learned of the loss.
     pub const LOSS_FLAGS: Self = Self(9);
+    /// Erasures reach the copies of a message: push previews, dead letters, and the retained
+    /// message of a stored QoS 0 message.
+    pub const COPY_ERASURES: Self = Self(9);
     /// A write of a retained message has a stamp, which orders it among those of its topic.
     pub const RETAINED_STAMPS: Self = Self(9);
     /// At a limit, a retained write that cannot be refused replaces or removes the old message, and

@@ -158,14 +158,15 @@ def test_the_marks_of_a_stranger_are_not_written_to_the_log(cluster: Cluster) ->
 def test_erasures_are_announced_under_a_rule_that_asks_for_it(cluster: Cluster) -> None:
     first, second, _ = cluster.nodes
     chat, path = "chat/announced", "/messages/chat%2Fannounced"
-    first.api.join([("val", chat)])
+    first.api.join([("val", chat), ("reader", chat)])
     first.api.call("DELETE", f"{path}/{first.api.publish(chat)}")
     assert first.api.call("GET", path)["messages"] == []
     first.api.call("PUT", "/history-rules/chat%2F%23", {"for_s": 86_400, "announce_erasures": True})
     second.api.call("DELETE", path)
     second.api.call("DELETE", f"{path}/{(message := first.api.publish(chat))}")
-    second.api.call("DELETE", "/users/val/data?messages=true")
-    second.api.call("DELETE", "/users/val/data?messages=true")
+    first.api.publish(chat, sender="val")
+    for user in ("reader", "val", "val"):
+        second.api.call("DELETE", f"/users/{user}/data?messages=true")
     notices = first.api.call("GET", path)["messages"]
     expected = [f"user:{hashlib.sha256(b'val').hexdigest()[:32]}", f"message:{message}", "topic"]
     assert [(dict(it["user_properties"])["magpie-erased"], it["sender"]) for it in notices] == [(it, None) for it in expected]

@@ -271,6 +271,15 @@ impl Generator {
         }
     }
 
+    /// Plans without faults stay so, because some guarantees are checked only there.
+    pub(super) fn maybe_add_erasures(&mut self) {
+        let plan = &mut self.plan;
+        let disturbs = |it: &(u64, Step)| matches!(it.1, Step::Fault(Fault::Kill(_), _));
+        if plan.has_access && plan.seed % 4 == 2 && plan.steps.iter().any(disturbs) {
+            plan.steps.insert(0, (0, Step::Fault(Fault::Erasures, 0)));
+        }
+    }
+
     /// Adds changes of settings at the times of other steps.
     pub(super) fn maybe_change_settings(&mut self) {
         if self.plan.steps.is_empty() || self.one_in(2) {

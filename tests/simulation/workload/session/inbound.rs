@@ -101,7 +101,7 @@ impl ClientSession {
             ["$events", "withdrawn", _] => {
                 count("push: a withdrawal");
                 let mut record = self.record();
-                let event = PushEvent::new(&record, &json());
+                let event = PushEvent::new(&record, &json(), self.connection);
                 record.withdrawals.push(event);
             }
             ["$events", "dead-letters", _] => {
@@ -201,7 +201,7 @@ impl ClientSession {
     }
 
     fn push(&self, event: &Value, id: &str) {
-        let parsed = PushEvent::new(&self.record(), event);
+        let parsed = PushEvent::new(&self.record(), event, self.connection);
         let newest = parsed.message;
         self.record().push_events.push(parsed);
         let Some(newest) = newest else {

@@ -77,17 +77,18 @@ impl PartitionState {
 }
 
 impl PushCursors {
-    /// Applies [`Push`](crate::partition::PartitionCommand::Push).
+    /// Applies [`Push`](crate::partition::PartitionCommand::Push). Returns whether it took effect.
     pub(in crate::partition) fn push(
         &mut self,
         step: PushStep,
         outbox: &mut Outbox,
         changed: &mut Changed,
-    ) {
-        step.apply(&mut self.events, (EVENTS_KEY, "push"), outbox, changed);
+    ) -> bool {
+        let has_moved = step.apply(&mut self.events, (EVENTS_KEY, "push"), outbox, changed);
         if self.events.is_none() && self.withdrawals.take().is_some() {
             changed.insert(WITHDRAWALS_KEY.to_vec());
         }
+        has_moved
     }
 
     /// Applies [`Withdraw`](crate::partition::PartitionCommand::Withdraw).
@@ -141,15 +142,16 @@ impl PushStep {
         (key, kind): (&[u8], &str),
         outbox: &mut Outbox,
         changed: &mut Changed,
-    ) {
+    ) -> bool {
         let Some((partition, _)) = outbox.configured().filter(|_| *cursor == self.from) else {
-            return;
+            return false;
         };
         *cursor = self.to;
         changed.insert(key.to_vec());
         for payload in self.events {
             outbox.send_event(kind, partition, payload, changed);
         }
+        true
     }
 }
 

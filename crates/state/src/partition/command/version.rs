@@ -40,6 +40,7 @@ impl PartitionCommand {
             | Self::ForgetErasures { upto: _ } => Version::ERASURE,
             Self::AnnounceErasures { upto: _ } => Version::FORMER_CHAT_NOTICES,
             Self::Push(_) => Version::PUSH_EVENTS,
+            Self::PushPreviews { step: _, events: _ } => Version::COPY_ERASURES,
             Self::Withdraw(_) => Version::WITHDRAWALS,
             Self::ExpireRetained { now_ms: _ } => Version::RETAINED_EXPIRY,
             Self::ConfirmMemberships { upto: _ } => Version::MEMBERSHIPS,

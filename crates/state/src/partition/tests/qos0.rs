@@ -81,13 +81,35 @@ fn a_copy_is_only_for_the_archive() {
     let stored = archived.decode(HERE, Position::at(1, 0)).unwrap();
     assert_eq!((stored.qos, stored.retain), (QoS::AtMostOnce, true));
     assert_eq!(records[0].version(), Version::STORED_QOS0);
-    assert!(!records[0].must_read());
+    let plain = Publish {
+        retain: false,
+        ..reading("a/0", Reach::ArchiveOnly)
+    };
+    assert!(records[0].must_read() && !Record::Publish(plain).must_read());
 
     let mut replica = Replica::configured();
     replica.send(A1, &records);
     let retained = replica.state.rows().into_iter();
     let retained = retained.filter(|row| row.key[0] == table::RETAINED);
     assert_eq!(retained.count(), 2, "only a/1 and a/2");
+}
+
+#[test]
+fn the_id_of_a_copy_erases_only_its_own_retained_message() {
+    let record = |payload: &'static str, reach| {
+        let mut publish = reading("a", reach);
+        Arc::make_mut(&mut publish.message).payload = Bytes::from_static(payload.as_bytes());
+        Record::Publish(publish)
+    };
+    let mut replica = Replica::of_version(Version::COPY_ERASURES);
+    replica.send(A1, &[record("new", Reach::RetainedOnly)]);
+    replica.send(A1, &["old", "new"].map(|it| record(it, Reach::ArchiveOnly)));
+    let copies = replica.index;
+    for (ordinal, left) in [(0, 1), (1, 0)] {
+        let erasure = crate::Erasure::Message(topic("a"), Position::at(copies, ordinal));
+        replica.send(A1, &[Record::Erase { erasure, at_ms: 7 }]);
+        assert_eq!(replica.state.retained().count(), left);
+    }
 }
 
 #[test]
