@@ -43,6 +43,9 @@ pub(crate) const QUEUE_LIMIT: &str = "cluster.session_bytes_max";
 pub(crate) const PAUSE_MAX: (&str, &str) = ("cluster.pause_max", "1s");
 /// The setting for [`Fault::Fleet`].
 pub(crate) const CERTIFICATE_IDS: &str = "auth.certificate_client_id";
+/// With this setting, a sensor sometimes overflows the buffer of stored QoS 0 messages.
+pub(crate) const SMALL_QOS0_BUFFER: (&str, &str) = ("cluster.qos0_buffer_bytes", "4KiB");
+
 /// The settings for [`Fault::Greed`]. The plan's devices need less than a third of each limit.
 pub(crate) const SMALL_LIMITS: [(&str, &str); 6] = [
     ("partitions", "1"),

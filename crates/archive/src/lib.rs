@@ -23,6 +23,8 @@ mod placement;
 pub mod replica;
 pub mod sinks;
 
+use futures::future::BoxFuture;
+
 pub use history::completeness::HistoryRange;
 pub use history::fill::AwaitedPartition;
 pub use history::kinds::MessageKinds;
@@ -38,3 +40,8 @@ pub use sinks::blocked::BlockingMessage;
 pub use sinks::skips::SinkSkips;
 pub use sinks::status::SinkStatus;
 pub use sinks::{NewSink, SinkError, SinkUpdate, Sinks};
+
+/// Makes all nodes commit their buffered QoS 0 messages, and follow the rules and sinks that this
+/// node knows. A change calls it before its commit, so that earlier messages are treated as before,
+/// and again before it returns, so that no later one is missed.
+pub type SettleQos0 = std::sync::Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;

@@ -30,7 +30,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use magpie_cluster::{
-    Cluster, Direct, DirectOutcome, Exception, Qos0Copies, RetainedWrite, Retry, Submitted,
+    Cluster, Direct, DirectOutcome, Exception, Qos0Copies, RetainedSlot, RetainedWrite, Retry,
+    Submitted,
 };
 use magpie_codec::{Message, PacketId, QoS, ReasonCode, Text, TopicName};
 use magpie_inbox::SLICE_BYTES_MIN;
@@ -52,7 +53,7 @@ pub(crate) use http_api::publish as publish_by_api;
 pub use http_api::{Accepted, NewMessage, NotPublished};
 pub(crate) use packet_ids::InheritedIds;
 use refusal::{Cause, Refusal};
-use retained::{DeferredRetained, new_stamp};
+use retained::new_stamp;
 use scheduled::Delay;
 pub(crate) use strict_order::StrictOrder;
 
@@ -80,6 +81,8 @@ pub(crate) struct Publisher {
     at_most_once: Vec<Direct>,
     /// The burst's retained QoS 0 messages, still to be handed to the cluster.
     retained_qos0: Vec<RetainedWrite>,
+    /// Registers those of them that have a stored copy, which must not be submitted first.
+    retained_slots: Vec<RetainedSlot>,
     /// The partitions to which this connection has sent retained QoS 0 messages.
     retained_partitions: Vec<PartitionId>,
     /// The copies of its QoS 0 messages that are on their way into history and sinks.
@@ -190,6 +193,7 @@ impl Publisher {
             direct: DirectBatch::default(),
             at_most_once: Vec::new(),
             retained_qos0: Vec::new(),
+            retained_slots: Vec::new(),
             retained_partitions: Vec::new(),
             stored_qos0: Qos0Copies::default(),
             unreleased: Vec::new(),
@@ -344,31 +348,35 @@ impl Publisher {
             }
             return self.publish_replicated(partition, &outgoing, Reach::Subscribers, stamp);
         }
-        if outgoing.retain {
+        if outgoing.retain && outgoing.qos > QoS::AtMostOnce {
             // Retained messages are stored by the topic's partition, even in the direct class.
             let partition = cluster.partition_of(&outgoing.message.topic);
-            if outgoing.qos == QoS::AtMostOnce {
-                self.retain_qos0(cluster, partition, &outgoing);
-            } else {
-                self.retain_behind(cluster, partition, &outgoing.message.topic);
-                // The message is acknowledged when it is both committed there and received by the other nodes.
-                let stamp = new_stamp(cluster);
-                self.publish_replicated(partition, &outgoing, Reach::RetainedOnly, stamp);
-                let mut batches = self.replicated.iter_mut();
-                if let Some(batch) = batches.rfind(|it| it.partition == partition) {
-                    let retaining = cluster
-                        .retained
-                        .retaining(partition, &outgoing.message.topic);
-                    batch.retaining.push(retaining);
-                }
-                self.awaiting_both
-                    .extend(outgoing.ticket.map(|ticket| (ticket, false)));
+            self.retain_behind(cluster, partition, &outgoing.message.topic);
+            // The message is acknowledged when it is both committed there and received by the other nodes.
+            let stamp = new_stamp(cluster);
+            self.publish_replicated(partition, &outgoing, Reach::RetainedOnly, stamp);
+            let mut batches = self.replicated.iter_mut();
+            if let Some(batch) = batches.rfind(|it| it.partition == partition) {
+                let retaining = cluster
+                    .retained
+                    .retaining(partition, &outgoing.message.topic);
+                batch.retaining.push(retaining);
             }
+            self.awaiting_both
+                .extend(outgoing.ticket.map(|ticket| (ticket, false)));
         }
         self.publish_direct(cluster, outgoing);
     }
 
     fn publish_direct(&mut self, cluster: &Cluster, outgoing: Outgoing) {
+        let mut found = self.deliverer.find_routed(&outgoing.message.topic, cluster);
+        if found.routes.stores_qos0 && outgoing.qos == QoS::AtMostOnce {
+            found = self.store_qos0(cluster, &found, &outgoing);
+        }
+        // This follows the copy, which may have raised the message's time.
+        if outgoing.retain && outgoing.qos == QoS::AtMostOnce {
+            self.retain_qos0(cluster, found.partition, &outgoing);
+        }
         let Outgoing {
             ticket,
             qos,
@@ -379,17 +387,13 @@ impl Publisher {
             check: _,
             original: _,
             purpose: _,
-            is_exempt,
+            is_exempt: _,
         } = outgoing;
         let samplers = self.deliverer.samplers();
         if samplers.is_on() {
             samplers.offer(&message, None, qos, retain, self.published_ms);
         }
-        let found = self.deliverer.find_routed(&message.topic, cluster);
         compact(&mut message, &found);
-        if found.routes.stores_qos0 && qos == QoS::AtMostOnce {
-            self.store_qos0(cluster, found.partition, retain, is_exempt, &message);
-        }
         let published = Published::new(
             &cluster.clock,
             &self.client,
@@ -491,6 +495,15 @@ impl Publisher {
         if self.published_ms == 0 {
             return None;
         }
+        let submitting = self.submit_burst(cluster);
+        if self.stored_qos0.is_pressed() {
+            return Some(self.pace_qos0(cluster, submitting));
+        }
+        submitting
+    }
+
+    #[inline]
+    fn submit_burst(&mut self, cluster: &Cluster) -> Option<Submitting> {
         self.published_ms = 0;
         self.submitted_bytes = self.replicated.iter().map(|it| it.records.size()).sum();
         let batches = self.replicated.drain(..);
@@ -499,8 +512,7 @@ impl Publisher {
             .collect();
         // A SUBSCRIBE can find retained messages once they are handed over or on the peer links. Both must happen before the receivers are woken.
         let backpressure = self.hand_over_retained(cluster, submissions.is_empty());
-        let deferred = (!submissions.is_empty())
-            .then(|| DeferredRetained::new(cluster, std::mem::take(&mut self.retained_qos0)));
+        let deferred = (!submissions.is_empty()).then(|| self.defer_retained(cluster));
         self.forward(cluster);
         self.deliverer.flush();
         let Some(deferred) = deferred else {

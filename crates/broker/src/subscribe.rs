@@ -499,7 +499,7 @@ impl Subscribing {
                 let retained = if is_kept {
                     for replay in settled.replays {
                         let is_new = new.contains(&replay.filter);
-                        inbox.start_replay(replay, is_new);
+                        inbox.start_replay(replay, is_new, settled.cut.clone());
                     }
                     settled.retained
                 } else {
@@ -600,6 +600,10 @@ async fn settle(
         }
     }
     let replays: Vec<_> = planned.into_iter().map(|it| it.replay).collect();
+    let mut cut = None;
+    if error.is_none() && !replays.is_empty() {
+        cut = replay::cut(&cluster, &replays).await;
+    }
     if let Some(Record::Subscribe { subscriptions, .. }) = &mut commit {
         retained.mark_pending(subscriptions, &owed);
     }
@@ -616,6 +620,7 @@ async fn settle(
         committed,
         retained,
         replays,
+        cut,
     }
 }
 

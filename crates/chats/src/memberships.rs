@@ -26,6 +26,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, try_join, try_join_all};
 use magpie_codec::Text;
 use magpie_control::{ControlGroup, ControlPlane, Health};
+use magpie_delivery::qos0::Qos0Buffers;
 use magpie_delivery::sessions::Sessions;
 use magpie_delivery::sessions::outbox::OutboxProgress;
 use magpie_partitions::stream::Done;
@@ -71,6 +72,7 @@ pub struct TopicMemberships {
     health: Health,
     events: mpsc::Sender<Event>,
     sent: OutboxProgress,
+    qos0: Qos0Buffers,
     /// Whether this node has seen that every node reads memberships at CONNECT.
     is_enabled_everywhere: AtomicBool,
     /// For each partition that this node has led, the log index up to which it has brought the
@@ -87,6 +89,7 @@ impl TopicMemberships {
         partitions: &Partitions,
         plane: &ControlPlane,
         sessions: &Sessions,
+        qos0: Qos0Buffers,
         events: mpsc::Sender<Event>,
     ) -> Self {
         Self {
@@ -96,6 +99,7 @@ impl TopicMemberships {
             notices: Arc::new(ChatNotices::new(partitions, plane, events.clone())),
             events,
             sent: sessions.sent.clone(),
+            qos0,
             is_enabled_everywhere: false.into(),
             in_effect: watch::Sender::default(),
             marker_rounds: Arc::default(),
@@ -332,7 +336,11 @@ impl TopicMemberships {
     ) -> Result<BTreeMap<PartitionId, Position>, Error> {
         let (count, mut matched) = (self.partitions.count(), BTreeMap::<_, Vec<_>>::new());
         let changes = changes.iter().map(|it| &it.change);
-        for MembershipChange { user, filter, .. } in changes.filter(|it| it.options.is_some()) {
+        let joins = Vec::from_iter(changes.filter(|it| it.options.is_some()));
+        // The copy of an earlier QoS 0 message must not fall into a new member's history.
+        let filters = joins.iter().map(|it| it.filter.clone());
+        self.qos0.settle_history(filters).await;
+        for MembershipChange { user, filter, .. } in joins {
             let entry =
                 registers.then(|| (FilterHash::of(filter.as_str()), partition_of(user, count)));
             partitions_of(filter, count)

@@ -25,6 +25,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use magpie_backup::{Header, Progress};
 use magpie_control::{ControlGroup, ControlPlane, Members};
+use magpie_delivery::qos0::Qos0Buffers;
 use magpie_delivery::sessions::Sessions;
 use magpie_delivery::sessions::outbox::OutboxPause;
 use magpie_partitions::Partitions;
@@ -104,6 +105,7 @@ pub struct Backups {
     control: ControlGroup,
     members: Members,
     eraser: Eraser,
+    qos0: Qos0Buffers,
     pause: OutboxPause,
     /// Held by the backup that uses this node.
     lock: Arc<tokio::sync::Mutex<()>>,
@@ -122,12 +124,14 @@ impl Backups {
         plane: &ControlPlane,
         sessions: &Sessions,
         eraser: Eraser,
+        qos0: Qos0Buffers,
     ) -> Self {
         Self {
             partitions: partitions.clone(),
             control: plane.control.clone(),
             members: plane.members.clone(),
             eraser,
+            qos0,
             pause: sessions.pause.clone(),
             lock: Arc::default(),
             pinned: Arc::default(),

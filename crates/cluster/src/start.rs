@@ -159,22 +159,22 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         StartError::Disk(why) if disk.stores.rows.has_found_no_room() => StartError::Full(why),
         error => error,
     })?;
-    let sinks = Sinks::new(&partitions, &plane);
+    let retained = Retained::new(&partitions, &plane);
+    let qos0 = Qos0Buffers::new(&partitions, &plane, &retained);
+    let settle_qos0 = settle_all_of(qos0.clone());
+    let sinks = Sinks::new(&partitions, &plane, Arc::clone(&settle_qos0));
     let skips = Arc::clone(&sinks.skips);
     let direct = Forwarder::new(&partitions, &plane, Arc::new(move |it| skips.count(it)));
     let queued = Queued::new(&partitions, &plane);
-    let (history, retained) = (
-        History::new(&partitions, &plane),
-        Retained::new(&partitions, &plane),
-    );
+    let history = History::new(&partitions, &plane, settle_qos0);
     let sessions = Sessions::new(&partitions, &plane, direct.clone(), events);
     let memberships = Arc::new(TopicMemberships::new(
         &partitions,
         &plane,
         &sessions,
+        qos0.clone(),
         new_queue(EVENTS),
     ));
-    let qos0 = Qos0Buffers::new(&partitions, &plane, &retained);
     let erasures = Eraser::new(
         &partitions,
         &plane,
@@ -186,7 +186,13 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
     let cluster = Cluster(OpaqueArc::new(Features {
         access: plane.access.clone(),
         budget: plane.budget.clone(),
-        backups: Backups::new(&partitions, &plane, &sessions, erasures.clone()),
+        backups: Backups::new(
+            &partitions,
+            &plane,
+            &sessions,
+            erasures.clone(),
+            qos0.clone(),
+        ),
         clock,
         direct,
         disk: plane.disk.clone(),
@@ -231,6 +237,13 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
     let services = add_services(services, &cluster, &guard, link_queues);
     magpie_task::spawn(run(cluster.clone(), disk, listener, services));
     Ok((cluster, queues))
+}
+
+fn settle_all_of(qos0: Qos0Buffers) -> magpie_archive::SettleQos0 {
+    Arc::new(move || {
+        let qos0 = qos0.clone();
+        Box::pin(async move { qos0.settle_all().await })
+    })
 }
 
 /// The open data directory and the stores in it.

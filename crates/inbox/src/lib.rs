@@ -42,7 +42,7 @@ pub use inbox::{Done, Gap, Inbox};
 pub use origin::{AssignmentId, Origin, Positions};
 pub use overlap::{COPIES_MAX, record_identifier};
 pub use queue::{NO_SHARE, Offered, Queue, QueueLock, SHARE_BYTES_MIN};
-pub use replays::{Kept, ReplayPage, ReplayPart, ReplayRead};
+pub use replays::{Kept, Qos0Cut, ReplayPage, ReplayPart, ReplayRead};
 pub use request::{LogRead, Page, ReadRequest, ReadResult, SharedRead};
 pub use retained_read::{PageQuery, PartitionScans, RetainedRead};
 pub use stored::Resends;

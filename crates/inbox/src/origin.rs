@@ -78,6 +78,17 @@ impl Origin {
         }
     }
 
+    /// The token of a message of the direct class. It has no position, so that field carries the
+    /// time that a [`Qos0Cut`](crate::Qos0Cut) needs: that of a QoS 0 message, and otherwise 0.
+    #[inline]
+    #[must_use]
+    pub fn direct_token(qos0_ms: u64) -> Token {
+        Token {
+            position: qos0_ms,
+            ..Self::Nowhere.into()
+        }
+    }
+
     /// The reverse of [`place`](Self::place), for all origins but `Shared`.
     pub(crate) const fn at(partition: PartitionId, position: Position) -> Self {
         match partition.0 {

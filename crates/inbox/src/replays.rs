@@ -17,6 +17,7 @@
 //! reads just that. Queued messages that history lacks are delivered as usual. They are the oldest, so the first page waits for them.
 
 mod narrow;
+mod qos0;
 mod read;
 mod sift;
 mod step;
@@ -27,6 +28,7 @@ use magpie_codec::{QoS, Text, TopicFilter};
 use magpie_session::Delivery;
 use magpie_state::partition::StoredSession;
 use magpie_state::{PartitionId, Position, Replay, ReplayCursor, ReplayTerms};
+pub use qos0::Qos0Cut;
 pub use read::{Kept, ReplayPage, ReplayPart, ReplayRead};
 
 use crate::inbox::Inbox;
@@ -73,6 +75,10 @@ struct Running {
     tracks: Vec<Track>,
     /// The client has received Session Present 0 after a restore. Its next SUBSCRIBE must replay again, to report what the restore has lost.
     is_repeatable: bool,
+    /// `None` if no rule stores its QoS 0 messages, or if it `is_restored`.
+    cut: Option<Qos0Cut>,
+    /// An earlier connection has started it.
+    is_restored: bool,
 }
 
 /// The part of a cursor's state that is not stored.
@@ -163,13 +169,13 @@ impl Inbox {
 
     /// Starts a replay, which replaces an earlier one of its filter. The tails must already offer the messages of its subscription. Unless that
     /// `is_new`, messages may be queued for it.
-    pub fn start_replay(&mut self, replay: Replay, is_new: bool) {
+    pub fn start_replay(&mut self, replay: Replay, is_new: bool, cut: Option<Qos0Cut>) {
         self.remove_replay(&replay.filter);
         let track = |_: &ReplayCursor| Track {
             has_queued: !is_new,
             ..Track::default()
         };
-        self.replays.get_or_insert_default().add(replay, track);
+        self.replays.get_or_insert_default().add(replay, cut, track);
     }
 }
 
@@ -203,7 +209,7 @@ impl Replays {
                 let since = position_in(&all[at].since, cursor.partition);
                 cursor.terms.live_above = since.max(cursor.terms.live_above);
             }
-            replays.add(replay, |cursor| Track {
+            replays.add(replay, None, |cursor| Track {
                 has_queued: true,
                 lacks_terms: cursor.terms == ReplayTerms::default(),
                 discarded_upto: cursor.terms.live_above,
@@ -212,6 +218,7 @@ impl Replays {
         }
         for running in replays.all.values_mut() {
             running.is_repeatable = stored.is_restored;
+            running.is_restored = true;
         }
         // The partition lists a QoS 2 delivery in a cursor once its packet id is reused.
         for cursor in &stored.cursors {
@@ -254,7 +261,12 @@ impl Replays {
         self.step.done.iter().copied()
     }
 
-    fn add(&mut self, replay: Replay, track: impl Fn(&ReplayCursor) -> Track) {
+    fn add(
+        &mut self,
+        replay: Replay,
+        cut: Option<Qos0Cut>,
+        track: impl Fn(&ReplayCursor) -> Track,
+    ) {
         let tracks: Vec<_> = replay.cursors.iter().map(track).collect();
         for (cursor, track) in replay.cursors.iter().zip(&tracks) {
             self.enqueue(replay.number, cursor);
@@ -270,6 +282,8 @@ impl Replays {
                 replay,
                 tracks,
                 is_repeatable: false,
+                cut,
+                is_restored: false,
             },
         );
     }
@@ -283,6 +297,17 @@ impl Replays {
             self.turns.push_front((number, cursor.partition));
         } else {
             self.turns.push_back((number, cursor.partition));
+        }
+    }
+}
+
+impl Running {
+    /// The page that begins at one of its cursors.
+    fn part(&self, at: usize) -> ReplayPart {
+        ReplayPart {
+            is_restored: self.is_restored,
+            is_cut_unconfirmed: self.cut.as_ref().is_some_and(|it| !it.is_confirmed),
+            ..ReplayPart::of(&self.replay, at)
         }
     }
 }

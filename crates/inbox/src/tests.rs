@@ -450,7 +450,7 @@ fn client() -> ClientId {
     clippy::disallowed_methods,
     reason = "there is no other way to an instant"
 )]
-fn now() -> Now {
+pub(crate) fn now() -> Now {
     Now {
         instant: Instant::now(),
         wall_ms: 0,

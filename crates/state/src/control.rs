@@ -118,11 +118,15 @@ impl ControlState {
         &self.history
     }
 
+    /// The history rules that store QoS 0 messages.
+    pub fn qos0_rules(&self) -> impl Iterator<Item = &crate::HistoryRule> {
+        self.history.rules.iter().filter(|it| it.stores_qos0)
+    }
+
     /// The filters of the history rules and sinks that store QoS 0 messages.
     pub fn qos0_filters(&self) -> impl Iterator<Item = TopicFilter> {
-        let rules = self.history.rules.iter().filter(|it| it.stores_qos0);
         let sinks = self.sinks.sinks.iter().filter(|it| it.stores_qos0);
-        let of_rules = rules.map(|rule| rule.filter.clone());
+        let of_rules = self.qos0_rules().map(|rule| rule.filter.clone());
         of_rules.chain(sinks.flat_map(Sink::topic_filters))
     }
 

@@ -47,11 +47,11 @@ pub use record::{
     Archived, Basis, Binding, CertificateIds, CloseKind, Condition, ConnectionDetails,
     ConnectionRecord, Cursor, Dedup, EncodedRecords, ErasedBy, Erasure, Erasures, Extensions,
     Inflight, Laggard, LossRecord, LostTopic, NAME_DIGEST_CHARS, NOWHERE, ORIGINAL_ID_PROPERTY,
-    ORIGINAL_TOPIC_PROPERTY, Permit, Publish, PublishHead, PublishKey, RECORDS_PER_BATCH_MAX,
-    REPLAYED, Reach, Record, RecordFate, RecordedErasure, Replay, ReplayChange, ReplayCursor,
-    ReplayRecord, ScheduleLimits, ScheduleRecord, ScheduleSize, SessionProgress, ShareSession,
-    Source, SourceKey, Stage, StoredReplays, StoredSubscription, StoredWill, encode_publish,
-    name_digest, preview_properties, published_ms,
+    ORIGINAL_TOPIC_PROPERTY, Permit, Publish, PublishHead, PublishKey, Qos0Loss,
+    RECORDS_PER_BATCH_MAX, REPLAYED, Reach, Record, RecordFate, RecordedErasure, Replay,
+    ReplayChange, ReplayCursor, ReplayRecord, RuleSet, ScheduleLimits, ScheduleRecord,
+    ScheduleSize, SessionProgress, ShareSession, Source, SourceKey, Stage, StoredReplays,
+    StoredSubscription, StoredWill, encode_publish, name_digest, preview_properties, published_ms,
 };
 pub use replay_terms::{ReplayOldest, ReplayTerms, ReplayWindow};
 pub use shards::{RowEdit, RowEdits, Shard, ShardedTables, Splice};

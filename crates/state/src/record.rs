@@ -10,6 +10,7 @@ mod key;
 mod lost;
 mod progress;
 mod publish;
+mod qos0_loss;
 mod reach;
 mod recorded_erasure;
 mod remains;
@@ -35,6 +36,7 @@ pub use lost::{LossRecord, LostTopic};
 pub use progress::{Binding, Cursor, Inflight, Laggard, NOWHERE, SessionProgress, Stage};
 pub use publish::{Condition, Dedup, Publish, PublishHead, encode_publish, published_ms};
 pub(crate) use publish::{is_publish, stamp};
+pub use qos0_loss::{Qos0Loss, RuleSet};
 pub use reach::Reach;
 pub(crate) use reach::is_archive_only;
 pub use recorded_erasure::{NAME_DIGEST_CHARS, RecordedErasure, name_digest};
@@ -326,6 +328,13 @@ pub enum Record {
         erasure: Erasure,
         /// The sending node's cluster time, in Unix milliseconds. The deadline counts from it.
         at_ms: u64,
+    },
+    /// Gives history a gap, because the sending node has dropped copies of QoS 0 messages.
+    Qos0Lost {
+        /// The dropped copies.
+        loss: Qos0Loss,
+        /// They belong among so many records, which come right before this one.
+        preceding: u32,
     },
     /// Performs one step in the change of a topic membership.
     TopicMembership(Box<TopicMembershipRecord>),

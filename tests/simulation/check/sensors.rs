@@ -1,15 +1,13 @@
 //! Stored QoS 0 readings: each at most once, in order, only where it is selected, and never after
-//! its erasure. None is lost unless a fault can have taken it.
+//! its erasure. None is lost unless a fault can have taken it, or a gap reports its overflow.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::{Found, excuses};
 use crate::record::sensors::{List, Reading, Source};
 use crate::record::{At, Record, Span};
 use crate::story::count;
-
-/// Links that are this fast deliver a reading well before its copy is committed.
-const FAST_LINK_MS: u64 = 5;
 
 pub(super) fn lists_are_accurate(record: &Record, found: &mut Found) {
     for list in &record.sensors.lists {
@@ -39,17 +37,31 @@ pub(super) fn lists_are_accurate(record: &Record, found: &mut Found) {
         if !list.is_whole || (is_stored && record.may_run_ahead(list.span)) {
             continue;
         }
-        for (index, reading) in record.owed_readings(list.span) {
+        for (index, reading) in record.owed_readings(list.source, list.span) {
             let is_listed = match list.source {
                 Source::History(topic) => topic == reading.topic,
                 Source::Live | Source::Replay => true,
             };
             if is_listed && reading.topic.has_history {
                 count("fleet: a reading is owed");
-                if !seen.contains(&index) {
+                if seen.contains(&index) {
+                    continue;
+                }
+                if !reading.may_overflow {
                     violate("without a fault, history has every reading", index);
+                } else if list.has_gap == Some(false) {
+                    violate("a gap reports a reading that has overflowed", index);
+                } else {
+                    count("fleet: a gap reports a reading");
                 }
             }
+        }
+        if list.has_gap == Some(true) && !record.may_have_lost_readings(list.span.answered) {
+            let began = list.span.sent.time;
+            found.add(
+                "the gap of a fleet has a cause",
+                format_args!("from {began:?}"),
+            );
         }
     }
     sink_is_accurate(record, found);
@@ -79,22 +91,27 @@ fn sink_is_accurate(record: &Record, found: &mut Found) {
 }
 
 pub(super) fn sink_gets_all(record: &Record, found: &mut Found) {
-    for (index, reading) in record.owed_readings(Span::UNSENT) {
+    for (index, reading) in record.owed_readings(Source::Live, Span::UNSENT) {
         let mut sunk = record.sensors.sunk.iter();
-        if reading.topic.has_sink && !sunk.any(|it| it.0 == index) {
+        if reading.topic.has_sink && !reading.may_overflow && !sunk.any(|it| it.0 == index) {
             found.add("without a fault, the sink gets every reading", index);
         }
     }
 }
 
 impl Record {
-    /// The readings that were stored well before a read, and that nothing can have taken.
-    fn owed_readings(&self, read: Span) -> impl Iterator<Item = (usize, &Reading)> {
+    /// The readings that no fault or erasure can have taken from a read. A page has those that were
+    /// delivered before it began, and a subscriber those that were delivered well before its end.
+    fn owed_readings(&self, source: Source, read: Span) -> impl Iterator<Item = (usize, &Reading)> {
         let readings = self.sensors.readings.iter().enumerate();
         readings.filter(move |(_, reading)| {
             let stored = Span {
                 answered: reading.span.answered.plus_s(self.slack_s()),
                 ..reading.span
+            };
+            let is_in_time = match source {
+                Source::History(_) => reading.span.precedes(read),
+                Source::Live | Source::Replay => stored.answered < read.answered,
             };
             let may_be_erased = self.sensors.erasures.iter().any(|(subject, erasure)| {
                 reading.is_named_by(*subject)
@@ -102,11 +119,18 @@ impl Record {
                     && !read.precedes(*erasure)
             });
             reading.span.is_answered()
-                && stored.precedes(read)
+                && is_in_time
                 && !self.is_disturbed(reading.span.sent, reading.span.answered)
                 && !self.may_be_undone(stored)
                 && !may_be_erased
         })
+    }
+
+    fn may_have_lost_readings(&self, until: At) -> bool {
+        let mut readings = self.sensors.readings.iter();
+        readings.any(|it| it.may_overflow && it.span.sent < until)
+            || self.is_disturbed(At::START, until)
+            || !self.restores.is_empty()
     }
 
     /// Whether a node had the reading before an erasure began that was answered by `at`.
@@ -124,18 +148,12 @@ impl Record {
         if reading.is_will {
             return excuses("a restore repeats a will", !self.restores.is_empty());
         }
-        let is_late =
-            !self.has_fast_links() || self.is_disturbed(reading.span.sent, list.span.sent);
         excuses(
-            "a reading that was slow between nodes is also replayed",
+            "a reading that a fault has delayed is also replayed",
             list.source == Source::Replay
                 && reading.span.sent < list.span.sent.plus_s(self.slack_s())
-                && is_late,
+                && self.is_disturbed(reading.span.sent, list.span.sent),
         )
-    }
-
-    fn has_fast_links(&self) -> bool {
-        self.plan.latency_max_ms <= FAST_LINK_MS && self.plan.round_trip_ms() == 0
     }
 
     /// The first reading that follows a later one of its sensor and topic. Live readings are in
@@ -165,12 +183,16 @@ impl Record {
         })
     }
 
-    /// Whether the will of a reading's own connection may be due through a takeover, which does not
-    /// wait for the buffers of the old node.
+    /// Whether the will of a reading's own connection may be due through a takeover that began
+    /// before the reading had reached its node, or that has given up waiting over slow links.
     fn may_follow_will(&self, reading: &Reading, will: &Reading) -> bool {
+        let within = match self.plan.round_trip_ms() {
+            0 if self.plan.latency_max_ms <= 5 => Duration::from_millis(15),
+            _ => Duration::from_secs(1),
+        };
         let is_takeover = |next: &Reading| {
             (next.sensor, next.connection) == (reading.sensor, reading.connection + 1)
-                && next.span.sent < reading.span.sent.plus_s(1)
+                && next.span.sent.time < reading.span.sent.time + within
         };
         excuses(
             "a takeover's will precedes a reading",

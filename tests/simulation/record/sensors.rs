@@ -45,6 +45,8 @@ pub(crate) struct Reading {
     /// Counts the connections of its sensor.
     pub(crate) connection: usize,
     pub(crate) is_will: bool,
+    /// It is part of a burst that is larger than the buffer.
+    pub(crate) may_overflow: bool,
     /// From its PUBLISH or CONNECT to its first live delivery, which proves that a node has it.
     pub(crate) span: Span,
 }
@@ -63,6 +65,8 @@ pub(crate) struct List {
     pub(crate) readings: Vec<usize>,
     /// Whether it has reached the end of history.
     pub(crate) is_whole: bool,
+    /// Whether it came with a report of a gap. `None` for pages forwards, which begin before the rule.
+    pub(crate) has_gap: Option<bool>,
 }
 
 #[derive(Clone, Copy, PartialEq)]

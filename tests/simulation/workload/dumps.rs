@@ -113,6 +113,11 @@ impl Dump {
         if record.rule.possible_until(At::NEVER, Option::is_none) >= Some(self.span.sent) {
             return;
         }
+        // The gap of a dump of all topics may be that of the sensors, which have their own check.
+        let is_of_sensors = record.plan.has_sensors && self.topic().is_none();
+        if self.has_gap && is_of_sensors {
+            return;
+        }
         let topics = OPEN_CHATS.into_iter().chain(GROUPS.map(|it| it.0));
         for topic in topics.filter(|topic| self.topic().is_none_or(|it| it == *topic)) {
             let lines = self.lines.iter().filter(|it| it["topic"] == topic);

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::api::{Request, in_path};
 use super::receiver::serve_http;
 use super::slowness::canary::{Canary, SUPERUSER};
+use crate::plan::SMALL_QOS0_BUFFER;
 use crate::record::Span;
 use crate::record::sensors::{List, Reading, Source, Subject, TOPICS, Topic};
 use crate::story::{count, tell};
@@ -30,6 +31,8 @@ const RULES: [(&str, bool); 2] = [("$fleet/#", false), ("$fleet/kept/#", true)];
 const SENSORS: usize = 2;
 /// Pages are tiny in some plans, so a longer history would take most of a run to read.
 const READINGS_MAX: usize = 200;
+/// So many readings exceed a user's part of a [small buffer](SMALL_QOS0_BUFFER).
+const BURST: usize = 30;
 /// How long a subscriber stays on one node.
 const VIEW_FOR: Duration = Duration::from_secs(5);
 /// A frozen or partitioned node must not hold a client for longer.
@@ -92,6 +95,7 @@ pub(crate) async fn start(world: &Rc<World>) -> Fleet {
         fleet.tasks.spawn_local(client().measure(sensor));
     }
     fleet.tasks.spawn_local(client().erase());
+    fleet.tasks.spawn_local(client().page());
     fleet
 }
 
@@ -128,7 +132,7 @@ impl Client {
         // It stays open until the next connection has taken it over.
         let mut vanished = None;
         for connection in 0.. {
-            let pause_ms = [0, 0, 1000, 4000][self.rng.usize(..4)];
+            let pause_ms = [0, 0, 20, 1000, 4000][self.rng.usize(..5)];
             sleep(Duration::from_millis(pause_ms)).await;
             let published = self.world.record.borrow().sensors.readings.len();
             if self.shared.is_over.get() || published >= READINGS_MAX {
@@ -149,13 +153,17 @@ impl Client {
         let name = format!("sensor{sensor}");
         let node = self.world.choose_node(&mut self.rng);
         let topic = TOPICS[self.rng.usize(..TOPICS.len())];
-        let add = |is_will| {
+        let is_burst = self.world.plan.settings.contains_key(SMALL_QOS0_BUFFER.0)
+            && sensor == 0
+            && connection % 4 == 1;
+        let add = |is_will: bool| {
             let readings = &mut self.world.record.borrow_mut().sensors.readings;
             readings.push(Reading {
                 topic,
                 sensor,
                 connection,
                 is_will,
+                may_overflow: is_burst && !is_will,
                 span: Span::begin(),
             });
             let payload = (readings.len() - 1).to_string();
@@ -180,6 +188,10 @@ impl Client {
             connect.will = Some(Box::new(will));
         });
         let mut canary = opening.await?;
+        if is_burst {
+            let payloads = Vec::from_iter((0..BURST).map(|_| add(false)));
+            canary.send_burst(topic.name, &payloads).await?;
+        }
         for _ in 0..self.rng.usize(2..8) {
             let pause_ms = [0, 0, 30, 700][self.rng.usize(..4)];
             sleep(Duration::from_millis(pause_ms)).await;
@@ -199,6 +211,7 @@ impl Client {
                 span: Span::begin(),
                 readings: Vec::new(),
                 is_whole: false,
+                has_gap: Some(false),
             };
             let viewed = timeout(CONNECTION_MAX, self.subscribe(node, &mut list)).await;
             list.span.end();
@@ -223,15 +236,21 @@ impl Client {
             }));
         });
         let mut canary = opening.await?;
+        if list.source == Source::Replay {
+            // It begins while a copy is in a buffer.
+            let _ = timeout(Duration::from_secs(1), self.shared.seen.notified()).await;
+        }
         canary.subscribe(filter).await?;
         let end = Instant::now() + VIEW_FOR;
+        let mut is_live = false;
         while let Some(packet) = canary.receive(end).await? {
             let Packet::Publish(message) = packet else {
                 continue;
             };
             let topic = message.topic.as_ref().map_or("", |it| it.as_str());
             if topic.starts_with("$from/") {
-                list.is_whole |= topic == "$from/live";
+                is_live |= topic == "$from/live";
+                list.has_gap = list.has_gap.max(Some(topic == "$from/gap"));
                 continue;
             }
             let mut record = self.world.record.borrow_mut();
@@ -243,8 +262,20 @@ impl Client {
                 self.shared.seen.notify_waiters();
             }
         }
+        list.is_whole = is_live;
+        list.span.end();
         canary.disconnect().await;
         Ok(())
+    }
+
+    /// Reads history right after a live delivery, while the copy is in a buffer.
+    async fn page(mut self) {
+        while !self.shared.is_over.get() {
+            sleep(Duration::from_millis(self.rng.u64(2000..8000))).await;
+            if timeout(VIEW_FOR, self.shared.seen.notified()).await.is_ok() {
+                read(&self.world, TOPICS[self.rng.usize(..2)], false).await;
+            }
+        }
     }
 
     /// Erases right after a live delivery, while the copy is in a buffer. The readings of the first
@@ -301,11 +332,13 @@ async fn read(world: &World, topic: Topic, is_forward: bool) -> Option<()> {
         span: Span::begin(),
         readings: Vec::new(),
         is_whole: true,
+        has_gap: (!is_forward).then_some(false),
     };
     let mut query = if is_forward { "&from=1" } else { "" }.to_owned();
     loop {
         let path = format!("messages/{}?limit=20{query}", in_path(topic.name));
         let page = Request::new("GET", path).attempt(world).await?;
+        list.has_gap = list.has_gap.map(|it| it || page["gap"] == true);
         let mut record = world.record.borrow_mut();
         for message in page["messages"].as_array().expect("a page") {
             let payload = message["payload"].as_str().unwrap_or_default();

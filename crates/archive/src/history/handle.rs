@@ -16,7 +16,7 @@ use super::HistoryTasks;
 use super::slots::Slots;
 use crate::history::read::HISTORY_SELECTIONS_MAX;
 use crate::replica::Archive;
-use crate::{HistoryPage, HistorySelection};
+use crate::{HistoryPage, HistorySelection, SettleQos0};
 
 /// The timeout of one leader's report.
 const STATUS_WITHIN: Duration = Duration::from_secs(2);
@@ -43,18 +43,20 @@ pub struct History {
     pub(super) control: ControlGroup,
     pub(super) members: Members,
     pub(super) slots: Arc<Slots>,
+    settle_qos0: SettleQos0,
     /// One merge, copy or scrub runs at a time on a node, which bounds their disk space and their effect on the log's writes.
     pub rewrites: Arc<Semaphore>,
 }
 
 impl History {
     /// Creates the handle; it starts no task.
-    pub fn new(partitions: &Partitions, plane: &ControlPlane) -> Self {
+    pub fn new(partitions: &Partitions, plane: &ControlPlane, settle_qos0: SettleQos0) -> Self {
         Self {
             partitions: partitions.clone(),
             control: plane.control.clone(),
             members: plane.members.clone(),
             slots: Slots::new(usize::MAX),
+            settle_qos0,
             rewrites: Arc::new(Semaphore::new(1)),
         }
     }
@@ -76,6 +78,7 @@ impl History {
             members,
             rewrites,
             slots: _,
+            settle_qos0: _,
         } = self.clone();
         magpie_task::spawn(
             HistoryTasks {
@@ -146,6 +149,7 @@ impl History {
     pub fn change(&self, change: HistoryChange) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let control = &self.control;
+            (self.settle_qos0)().await;
             let index = control.commit(ControlCommand::History(change)).await?;
             let in_force = async {
                 control.wait_applied(index).await;
@@ -154,6 +158,7 @@ impl History {
             };
             let done =
                 tokio::time::timeout(self.partitions.config.publish_deadline, in_force).await;
+            (self.settle_qos0)().await;
             match done {
                 Ok(Ok(_)) => Ok(()),
                 // The change is committed, whichever wait has failed.

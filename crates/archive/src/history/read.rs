@@ -110,8 +110,8 @@ pub struct HistoryPage {
     /// Messages may be missing if they are at or below this position and were published before this time: they were dropped, or are older
     /// than the rules. `None` if no rule covers any of the topics.
     pub floor: Option<(Position, u64)>,
-    /// Messages that belong on this page may be lost, although they are above the floor: by a restore, or because no replica had an intact
-    /// copy. With a wildcard, this holds for every page of a selection.
+    /// Messages that belong on this page may be lost, although they are above the floor: by a restore, because no replica had an intact
+    /// copy, or because a node has dropped QoS 0 messages. With a wildcard, this holds for every page of a selection.
     pub crosses_gap: bool,
     /// No message from this time on is missing, neither below the floor nor in a gap. In Unix milliseconds.
     pub complete_from_ms: u64,

@@ -17,7 +17,7 @@ use magpie_state::{
 
 use super::skips::SinkSkips;
 use super::{SinkTasks, status};
-use crate::SinkStatus;
+use crate::{SettleQos0, SinkStatus};
 
 const NAME_BYTES_MAX: usize = 64;
 /// The longest filter or dead-letter topic. Every partition stores the filters.
@@ -97,17 +97,19 @@ pub struct Sinks {
     pub(super) partitions: Partitions,
     pub(super) control: ControlGroup,
     pub(super) members: Members,
+    settle_qos0: SettleQos0,
     /// The messages that this node has kept out of the partitions' logs, and so out of sinks.
     pub skips: Arc<SinkSkips>,
 }
 
 impl Sinks {
     /// Creates the handle; it starts no task.
-    pub fn new(partitions: &Partitions, plane: &ControlPlane) -> Self {
+    pub fn new(partitions: &Partitions, plane: &ControlPlane, settle_qos0: SettleQos0) -> Self {
         Self {
             partitions: partitions.clone(),
             control: plane.control.clone(),
             members: plane.members.clone(),
+            settle_qos0,
             skips: Arc::default(),
         }
     }
@@ -335,6 +337,7 @@ impl Sinks {
 
     async fn change_sinks(&self, change: SinkChange) -> Result<(), SinkError> {
         let control = &self.control;
+        (self.settle_qos0)().await;
         let index = control.commit(ControlCommand::Sinks(change)).await?;
         let in_force = async {
             control.wait_applied(index).await;
@@ -342,6 +345,7 @@ impl Sinks {
             join_all((0..self.partitions.count()).map(|it| self.has_sinks(it, revision))).await;
         };
         let done = tokio::time::timeout(self.partitions.config.publish_deadline, in_force).await;
+        (self.settle_qos0)().await;
         Ok(done
             .map_err(|_| Error::Unknown("a partition has not taken the change of the sinks yet"))?)
     }

@@ -345,6 +345,9 @@ impl Chats {
             rows.extend(permit.map(|it| self.row(topic, membership, it, scope)));
         }
         count_rows(memberships.len());
+        // A client clears a chat up to the `upto` of its row.
+        let chats = rows.iter().map(|it| it.topic.clone().into());
+        self.cluster.qos0.settle_history(chats).await;
         let read = rows.iter().filter(|it| it.selection.is_some());
         let indexes = self.indexes(read.map(|it| it.partition).collect()).await?;
         Ok((digests.into_point(self.cluster.id(), marks, indexes), rows))

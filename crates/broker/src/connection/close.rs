@@ -81,7 +81,7 @@ impl Driver {
                 rest.clear();
             }
             rest.extend(publisher.settle_retained(cluster));
-            rest.extend(publisher.settle_qos0());
+            rest.extend(publisher.settle_qos0(cluster));
         }
         let events = self.handle.mailbox.close();
         let last = self.close_inbox();

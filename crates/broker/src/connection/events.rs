@@ -54,7 +54,7 @@ impl Driver {
             MailboxEvent::Finish(reply_to) => {
                 self.waiters.get_or_insert_default().newer.push(reply_to)
             }
-            MailboxEvent::TakeoverFollows(reply_to) => {
+            MailboxEvent::TakeoverFollows(mut reply_to) => {
                 let is_reading = self.submitting.is_none()
                     && self.out.can_write(&self.node)
                     && self.session.wants_packets()
@@ -63,6 +63,13 @@ impl Driver {
                     // The takeover would publish the will, so it waits for the detach.
                     self.waiters.get_or_insert_default().newer.push(reply_to);
                     self.session.handle_close(Eviction::TakenOver, now);
+                } else if let Some(publisher) = &self.publisher
+                    && let Some(settling) = publisher.settle_qos0(&self.node.cluster)
+                {
+                    // The takeover publishes the will, which must be stored after the copies.
+                    crate::task::spawn(async move {
+                        futures::future::select(settling, Box::pin(reply_to.closed())).await;
+                    });
                 }
             }
             MailboxEvent::ChangeSubscription(change) => {

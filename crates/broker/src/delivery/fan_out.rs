@@ -59,6 +59,8 @@ pub(crate) struct Published<'a> {
     pub(crate) qos: QoS,
     pub(crate) retain: bool,
     pub(crate) expires_at: Option<Instant>,
+    /// The time of a QoS 0 message that a replay may replace, in Unix milliseconds; otherwise 0.
+    qos0_ms: u64,
     pub(crate) message: &'a Arc<Message>,
 }
 
@@ -88,6 +90,11 @@ impl<'a> Published<'a> {
             qos,
             retain,
             expires_at: clock::expires_at(clock, message, published_ms),
+            qos0_ms: if qos == QoS::AtMostOnce {
+                published_ms
+            } else {
+                0
+            },
             message,
         }
     }
@@ -275,6 +282,7 @@ impl Deliverer {
         // The group has no cursor for a member, so an unacknowledged message is not remembered.
         let published = Published {
             position: None,
+            qos0_ms: 0,
             ..published
         };
         let is_too_large = |receiver: &Receiver| {
@@ -441,7 +449,7 @@ fn delivery(
         overlapping: grant.overlapping.clone(),
         token: match published.position {
             Some(position) => Origin::Log(partition, position).into(),
-            None => Origin::Nowhere.into(),
+            None => Origin::direct_token(published.qos0_ms),
         },
         expires_at: published.expires_at,
     })

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use magpie_auth::{Identity, Refusal};
 use magpie_cluster::{Attached, DirectOutcome, Error, Submitted, Watch};
 use magpie_codec::{ReasonCode, TopicFilter};
-use magpie_inbox::{ReadResult, ReplayRead, Resends, RetainedRead};
+use magpie_inbox::{Qos0Cut, ReadResult, ReplayRead, Resends, RetainedRead};
 use magpie_session::{Eviction, SubscriptionChange, Ticket};
 use magpie_state::{PartitionId, Position, Replay, StoredSubscription};
 use tokio::sync::oneshot;
@@ -125,6 +125,8 @@ pub(crate) struct Settled {
     pub(crate) retained: RetainedRead,
     /// The replays to start.
     pub(crate) replays: Vec<Replay>,
+    /// Their cut, if a rule stores QoS 0 messages for one of them.
+    pub(crate) cut: Option<Qos0Cut>,
 }
 
 impl Settled {
@@ -133,6 +135,7 @@ impl Settled {
             committed: Ok(true),
             retained: RetainedRead::default(),
             replays: Vec::new(),
+            cut: None,
         }
     }
 }

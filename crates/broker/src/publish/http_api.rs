@@ -99,6 +99,9 @@ pub enum NotPublished {
     Refused(#[from] Refusal),
 }
 
+/// The longest that a response waits for the stored copies of its QoS 0 messages.
+const COPIES_WITHIN: std::time::Duration = std::time::Duration::from_secs(1);
+
 /// A message that has passed its checks.
 enum Prepared {
     Publish(Outgoing),
@@ -162,6 +165,10 @@ pub(crate) async fn publish(
     }
     if let Some(settling) = publisher.settle_retained(cluster) {
         settling.await;
+    }
+    if let Some(settling) = publisher.settle_qos0(cluster) {
+        // QoS 0 promises no storage, so an unavailable partition must not hold the response.
+        let _ = tokio::time::timeout(COPIES_WITHIN, settling).await;
     }
     let mut taken = Taken::default();
     while open > 0 {

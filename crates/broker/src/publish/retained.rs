@@ -77,7 +77,22 @@ impl Publisher {
         if !at_once || self.retained_qos0.is_empty() {
             return None;
         }
-        cluster.retained.retain(self.retained_qos0.drain(..))
+        let capacity = cluster.retained.retain(self.retained_qos0.drain(..));
+        self.retained_slots.clear();
+        capacity
+    }
+
+    /// Takes the collected messages of a burst that also has submissions.
+    pub(super) fn defer_retained(&mut self, cluster: &Cluster) -> DeferredRetained {
+        let messages = std::mem::take(&mut self.retained_qos0);
+        let mut guards = std::mem::take(&mut self.retained_slots);
+        let guard = |it: &RetainedWrite| cluster.retained.retaining(it.partition, &it.topic);
+        guards.extend(messages.iter().map(guard));
+        DeferredRetained {
+            cluster: cluster.clone(),
+            messages,
+            _guards: guards,
+        }
     }
 
     /// Resolves when the client's retained QoS 0 messages are committed. A newer connection of the client must not act before that.
@@ -102,17 +117,6 @@ pub(super) struct DeferredRetained {
     messages: Vec<RetainedWrite>,
     /// The messages are already delivered, so these guards make a SUBSCRIBE wait for them.
     _guards: Vec<RetainedSlot>,
-}
-
-impl DeferredRetained {
-    pub(super) fn new(cluster: &Cluster, messages: Vec<RetainedWrite>) -> Self {
-        let guard = |it: &RetainedWrite| cluster.retained.retaining(it.partition, &it.topic);
-        Self {
-            cluster: cluster.clone(),
-            _guards: messages.iter().map(guard).collect(),
-            messages,
-        }
-    }
 }
 
 impl Drop for DeferredRetained {

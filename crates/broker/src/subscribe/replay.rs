@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures::future::try_join_all;
 use magpie_cluster::{Cluster, Error, HistorySelection};
 use magpie_codec::{MessageId, ReasonCode, Text, TopicFilter, TopicName};
-use magpie_inbox::{Origin, ReplayPage, ReplayPart, ReplayRead, Resends};
+use magpie_inbox::{Origin, Qos0Cut, ReplayPage, ReplayPart, ReplayRead, Resends};
 use magpie_session::Eviction;
 use magpie_state::partition::DISORDER_MS_MAX;
 use magpie_state::partition::StoredSession;
@@ -180,6 +180,17 @@ async fn inherit_gaps(
         }
     }
     Ok(())
+}
+
+/// Makes the nodes agree on the time from which replays get their stored QoS 0 messages live. Their
+/// subscriptions must be inserted, and their first pages not read yet.
+pub(super) async fn cut(cluster: &Cluster, replays: &[Replay]) -> Option<Qos0Cut> {
+    let filters = replays.iter().map(|it| it.filter.clone());
+    let (time_ms, is_confirmed) = cluster.qos0.cut(filters).await?;
+    let rules = cluster.history.rules().into_iter();
+    let stored = rules.filter(|it| it.stores_qos0).map(|it| it.filter);
+    let now = std::time::Instant::now();
+    Some(Qos0Cut::new(time_ms, is_confirmed, stored.collect(), now))
 }
 
 /// Whether one of a replay's rules, given by their `ids`, still exists and covers a topic.

@@ -19,6 +19,7 @@ mod order;
 mod overlap;
 mod own_limits;
 mod packet_rate;
+mod qos0;
 mod qos2;
 mod refused;
 mod renewal;

@@ -51,6 +51,7 @@ impl Attempt<'_> {
             groups: u32::from(self.backups.partitions.count()) + 1,
             ..Progress::default()
         });
+        self.backups.qos0.settle_all().await;
         let chosen = self.choose_replicas().await?;
         // Every node pauses, not only the leaders, so that a leader change does not break the pause.
         self.call_all(|_| Step::Pause(true)).await?;

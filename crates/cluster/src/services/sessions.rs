@@ -139,8 +139,8 @@ impl proto::sessions_server::Sessions for SessionService {
         &self,
         request: Request<proto::SettleQos0Request>,
     ) -> Result<Response<proto::SettleQos0Reply>, Status> {
-        self.cluster.qos0.serve_settle(request.into_inner()).await?;
-        Ok(Response::new(proto::SettleQos0Reply {}))
+        let settling = self.cluster.qos0.serve_settle(request.into_inner());
+        settling.await.map(Response::new)
     }
 
     async fn passed(

@@ -50,6 +50,10 @@ pub struct ReplayPart {
     pub cursor: ReplayCursor,
     /// The page, once it is read.
     pub page: Option<ReplayPage>,
+    /// An earlier connection has started the replay.
+    pub(super) is_restored: bool,
+    /// A node has not confirmed the replay's [`Qos0Cut`](super::Qos0Cut).
+    pub(super) is_cut_unconfirmed: bool,
 }
 
 /// The result of reading a [`ReplayPart`].
@@ -179,7 +183,21 @@ impl ReplayPart {
             rules: replay.rules.clone(),
             cursor: replay.cursors[at].clone(),
             page: None,
+            is_restored: false,
+            is_cut_unconfirmed: false,
         }
+    }
+
+    /// Whether the client may get stored QoS 0 messages neither with these `items` nor live. No
+    /// session records those that it has sent, so a later connection skips all that an earlier one
+    /// may have sent: those of a resumed step, and those that follow the SUBSCRIBE.
+    #[must_use]
+    pub fn may_lack_qos0(&self, items: &[LogMessage]) -> bool {
+        let is_skipped = |it: &LogMessage| {
+            it.qos == QoS::AtMostOnce
+                && (self.cursor.open > 0 || it.position > self.cursor.terms.live_above)
+        };
+        self.is_cut_unconfirmed || (self.is_restored && items.iter().any(is_skipped))
     }
 
     /// Makes a message of the broker deliverable with this part's page.

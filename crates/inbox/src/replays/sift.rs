@@ -1,6 +1,7 @@
 //! Decides for each queued or live message whether a replay replaces it. While there is no replay, no message passes here.
 
 use std::mem;
+use std::time::Instant;
 
 use magpie_codec::{QoS, TopicFilter, TopicName};
 use magpie_session::{Delivery, Session};
@@ -18,6 +19,7 @@ struct Pass<'a, F> {
     session: &'a Session,
     has_rule: F,
     now_ms: u64,
+    instant: Instant,
     /// No step is under way, so the next one can begin in this round.
     is_idle: bool,
 }
@@ -75,6 +77,7 @@ impl Inbox {
             session,
             has_rule,
             now_ms: now.wall_ms,
+            instant: now.instant,
             is_idle: is_sent
                 && replays.is_step_done(self.is_persistent)
                 && !replays.step.is_resumed,
@@ -89,6 +92,7 @@ impl Inbox {
         }
         if let Some(replays) = self.replays.as_mut().filter(|_| is_past)
             && replays.held.is_empty()
+            && replays.close_cuts(now.instant)
         {
             replays.is_sifting = false;
             replays.all.retain(|_, it| !it.replay.is_ended());
@@ -119,16 +123,19 @@ impl Inbox {
         let mut has_any = false;
         for (mut delivery, was_held) in all {
             has_any = true;
-            // A replay replaces only messages with a stamp: those of QoS 1 and 2.
-            let (Origin::Log(partition, position), Some(stamp)) =
-                (delivery.token.into(), delivery.message.stamp)
-            else {
-                self.batch.push_back(delivery);
-                continue;
-            };
             let topic = &delivery.message.topic;
-            let place = (partition, position);
-            let Some(replaced) = replays.replacing(topic, place, stamp.published_ms(), pass) else {
+            let origin = Origin::from(delivery.token);
+            // Only the messages of the replicated class have a stamp.
+            let replaced = match (origin, delivery.message.stamp) {
+                (Origin::Log(partition, position), Some(stamp)) => {
+                    replays.replacing(topic, (partition, position), stamp.published_ms(), pass)
+                }
+                (Origin::Log(..) | Origin::Nowhere, _) => {
+                    Some(replays.replacing_qos0(&delivery, pass.instant))
+                }
+                _ => Some(Vec::new()),
+            };
+            let Some(replaced) = replaced else {
                 replays.held.push(delivery);
                 continue;
             };
@@ -147,7 +154,7 @@ impl Inbox {
                     None => {
                         self.freed += Weight::of(&delivery);
                         if self.is_persistent && delivery.qos > QoS::AtMostOnce {
-                            self.finished.push(place);
+                            self.finished.extend(origin.in_log());
                         }
                         continue;
                     }
@@ -161,6 +168,30 @@ impl Inbox {
 }
 
 impl Replays {
+    /// Drops the cuts of the finished replays, unless one is still open. Returns whether it did.
+    fn close_cuts(&mut self, now: Instant) -> bool {
+        let mut cuts = self.all.values().flat_map(|it| &it.cut);
+        if cuts.any(|it| it.is_open(now)) {
+            return false;
+        }
+        self.all.values_mut().for_each(|it| it.cut = None);
+        true
+    }
+
+    /// The filters whose replays deliver this message, which has no id, from history.
+    fn replacing_qos0(&mut self, delivery: &Delivery, now: Instant) -> Vec<&TopicFilter> {
+        let mut replaced = Vec::new();
+        for Running { replay, cut, .. } in self.all.values_mut() {
+            if let Some(cut) = cut.as_mut().filter(|it| it.is_open(now))
+                && replay.filter.matches(&delivery.message.topic)
+                && cut.replaces(delivery)
+            {
+                replaced.push(&replay.filter);
+            }
+        }
+        replaced
+    }
+
     /// The filters whose replays deliver this message from history; `None` if that depends on a read.
     fn replacing(
         &mut self,

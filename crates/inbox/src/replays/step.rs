@@ -134,7 +134,7 @@ impl Replays {
                 // The parts of a resumed step cannot be read separately.
                 return None;
             } else if is_wanted {
-                parts.push(ReplayPart::of(&running.replay, at));
+                parts.push(running.part(at));
             }
         }
         let (purpose, advanced) = match is_resumed {
@@ -185,7 +185,16 @@ impl Replays {
     ) {
         let (number, partition, parity) = (part.number, part.cursor.partition, self.step.parity);
         let is_resumed = self.step.is_resumed;
-        let Some((Running { replay, tracks, .. }, at)) = self.find((number, partition)) else {
+        let Some((
+            Running {
+                replay,
+                tracks,
+                cut,
+                ..
+            },
+            at,
+        )) = self.find((number, partition))
+        else {
             return;
         };
         tracks[at].is_opening = false;
@@ -211,13 +220,16 @@ impl Replays {
             && let Some(grant) = Grant::of([*state])
         {
             let notice = page.notice.iter().filter(|_| !is_noticed);
-            // QoS 0 messages are live from the SUBSCRIBE on, and no session records those it sent.
-            let may_have_arrived =
-                |it: &LogMessage| is_resumed || it.position > cursor.terms.live_above;
+            // QoS 0 messages are live from the cut on, and no session records those that it has sent.
+            let mut is_replayed = |item: &LogMessage| {
+                !is_resumed
+                    && (item.position <= cursor.terms.live_above
+                        || cut.as_mut().is_some_and(|it| it.replays(partition, item)))
+            };
             // [MQTT-3.8.3-3]
             let items = page.items.iter().filter(|it| {
                 cursor.terms.allow(it.position, it.published_ms)
-                    && !(it.qos == QoS::AtMostOnce && may_have_arrived(it))
+                    && (it.qos > QoS::AtMostOnce || is_replayed(it))
                     && !(state.options.no_local && it.publisher == *client)
             });
             deliveries.extend(

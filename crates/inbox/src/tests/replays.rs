@@ -230,7 +230,7 @@ fn begin(
     world
         .replays
         .apply(ReplayChange::Begin(vec![replay.clone()]));
-    world.inbox.start_replay(replay, !was_subscribed);
+    world.inbox.start_replay(replay, !was_subscribed, None);
     Run {
         world,
         page,

@@ -157,8 +157,9 @@ pub struct ClusterSettings {
     /// about every ten seconds, while the client is offline, and only if the whole cluster has more than this queued.
     pub session_bytes_max: ByteSize,
     /// Maximum size of the QoS 0 messages that wait on this node for one partition to store them
-    /// for history and sinks; at least 4KiB. One user can fill half of it. Further messages are
-    /// delivered but not stored. A node with little memory uses less.
+    /// for history and sinks; at least 4KiB. One user can fill half of it, and is slowed down
+    /// before that. Further messages are delivered but not stored, and history reports a gap. A
+    /// node with little memory uses less.
     pub qos0_buffer_bytes: ByteSize,
     /// Maximum number of unacknowledged messages per partition that are assigned to one member of a shared subscription. Further messages go to other
     /// members. If all members are at the limit, the group falls behind and its messages stay in the log.

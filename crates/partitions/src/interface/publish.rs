@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use magpie_codec::{Message, QoS, TopicFilter};
 use magpie_state::partition::Rejection;
-use magpie_state::{ClientId, EncodedRecords, NodeId, Position};
+use magpie_state::{ClientId, EncodedRecords, NodeId, Position, RuleSet};
 
 use crate::Error;
 
@@ -127,6 +127,8 @@ pub struct TopicRoutes {
     pub is_forwarded: bool,
     /// A history rule or a sink stores the topic's QoS 0 messages.
     pub stores_qos0: bool,
+    /// The history rules that get a gap if such a copy is dropped. None do before data format 9.
+    pub qos0_rules: RuleSet,
     /// The matching share groups, if all their members are on this node. Otherwise a node must be chosen for each message.
     pub local_shares: Option<Box<[TopicFilter]>>,
 }

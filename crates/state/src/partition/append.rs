@@ -480,6 +480,9 @@ impl PartitionState {
                 self.membership_handler()
                     .apply(position, stream, *record, headroom, outcome);
             }
+            Record::Qos0Lost { loss, preceding } => {
+                self.history.lose_qos0(position, preceding, loss, changed);
+            }
             Record::Replay(record) => {
                 let is_refused = self.sessions.change_replays(*record, changed).is_err();
                 outcome.refused.extend(is_refused.then_some(ordinal));

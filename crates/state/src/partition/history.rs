@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::qos0::Qos0Periods;
 use super::{AwaitedHistory, Changed, Periods, table};
 use crate::wire::{Wire, layout, read, read_position};
-use crate::{DecodeError, HistoryRule, HistoryRules, Position};
+use crate::{DecodeError, HistoryRule, HistoryRules, Position, Qos0Loss};
 
 /// The most gaps of one rule. Beyond that the two oldest are joined, so readers between them get a needless notice.
 const GAPS_MAX: usize = 32;
@@ -25,7 +25,8 @@ pub struct HistoryFloor {
     pub time_ms: u64,
 }
 
-/// A range above the floor whose messages may be lost, by a restore or because no replica had an intact copy.
+/// A range above the floor whose messages may be lost, by a restore, because no replica had an
+/// intact copy, or because a node has dropped copies of QoS 0 messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HistoryGap {
     /// The last position before the range.
@@ -154,6 +155,27 @@ impl HistoryState {
             }
         }
         changed.insert(vec![table::HISTORY]);
+    }
+
+    /// Applies the [`Qos0Lost`](crate::Record::Qos0Lost) record at `position`.
+    pub(super) fn lose_qos0(
+        &mut self,
+        position: Position,
+        preceding: u32,
+        loss: Qos0Loss,
+        changed: &mut Changed,
+    ) {
+        let gap = HistoryGap {
+            above: Position(position.0.saturating_sub(u64::from(preceding) + 1)),
+            upto: position,
+            until_ms: loss.until_ms,
+        };
+        for (rule, extent) in &mut self.extents {
+            if loss.rules.contains(*rule) {
+                extent.add(gap);
+                changed.insert(vec![table::HISTORY]);
+            }
+        }
     }
 
     /// Makes the partition take the restored control group's rules, even if those are older.

@@ -38,6 +38,7 @@ layout! {
         43 => Connection(record),
         50 => Loss(record),
         61 => Erase { erasure, at_ms },
+        62 => Qos0Lost { loss, preceding },
         70 => Replay(record),
         71 => Schedule(record),
     }

@@ -62,6 +62,7 @@ impl Record {
             | Self::Erase { erasure: Erasure::Message(_, _) | Erasure::Topic(_) | Erasure::Sender(_) | Erasure::Leftovers { is_urgent: _ }, at_ms: _ } => Version::ERASURE,
             Self::Erase { erasure: Erasure::FormerMembers, at_ms: _ } => Version::MEMBERSHIP_FILES,
             Self::Erase { erasure: Erasure::Copies(_, _), at_ms: _ } => Version::COPY_ERASURES,
+            Self::Qos0Lost { loss: _, preceding: _ } => Version::QOS0_GAPS,
             Self::CountLost { client: _, epoch: _, messages: _ } => Version::LOSS_COUNTS,
             Self::Erase { erasure: Erasure::Expired { until_ms: _ }, at_ms: _ } => Version::EXPIRY_ERASURE,
             Self::Schedule(record) => match &**record {

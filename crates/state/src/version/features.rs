@@ -269,6 +269,8 @@ impl Version {
     /// Erasures reach the copies of a message: push previews, dead letters, and the retained
     /// message of a stored QoS 0 message.
     pub const COPY_ERASURES: Self = Self(9);
+    /// A dropped copy of a QoS 0 message leaves a gap in history.
+    pub const QOS0_GAPS: Self = Self(9);
     /// A write of a retained message has a stamp, which orders it among those of its topic.
     pub const RETAINED_STAMPS: Self = Self(9);
     /// At a limit, a retained write that cannot be refused replaces or removes the old message, and

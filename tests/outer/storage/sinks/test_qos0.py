@@ -108,7 +108,6 @@ def test_every_source_is_stored_once_and_no_subscriber_gets_the_copy(node: Node)
         worker.subscribe("$share/workers/b/#", qos=1)
         measure(node, "b/c", b"retained", retain=True)
         node.api.publish("b/c", "http", qos=0)
-        wait_until("the copy is stored", WITHIN_S, lambda: len(node.api.messages("b/c")["messages"]) == 2)
         with connect(node, "dying", will=("b/c", b"will", 0, False)):
             pass
         for subscriber in (reader, worker):
@@ -128,7 +127,7 @@ def test_every_source_is_stored_once_and_no_subscriber_gets_the_copy(node: Node)
         assert reader.receive().payload == b"new"
 
 
-def test_a_resumed_replay_repeats_no_reading(node: Node) -> None:
+def test_a_resumed_replay_repeats_no_reading_and_says_so(node: Node) -> None:
     node.api.keep_history("c", qos0=True)
     measure(node, "c", b"reading")
     node.api.publish("c", "unacknowledged")
@@ -140,6 +139,9 @@ def test_a_resumed_replay_repeats_no_reading(node: Node) -> None:
     with connect(node, "replayer", **persistent) as replayer:
         resent = replayer.receive()
         replayer.send(packets.acknowledge(packets.PUBACK, resent.packet_id))
+        notice = replayer.receive()
+        assert json.loads(notice.payload)["reason"] == "interrupted"
+        replayer.send(packets.acknowledge(packets.PUBACK, notice.packet_id))
         node.api.publish("c", "end")
         assert [resent.payload, replayer.receive().payload] == [b"unacknowledged", b"end"]
 
@@ -180,9 +182,11 @@ def test_each_reading_of_a_flood_is_stored_or_counted(node: Node) -> None:
         return node.api.metric("magpie_qos0_dropped_total", reason=reason)
 
     node.api.keep_history("flood", qos0=True)
-    measure(node, "flood", *[b"x" * 1000] * 500)
+    # One read from the socket has more of these than the buffer holds.
+    measure(node, "flood", *[b"x"] * 1000)
     assert dropped("overflow") > 0
-    assert len(history(node, "flood")) + dropped("overflow") == 500
+    assert len(history(node, "flood")) + dropped("overflow") == 1000
+    assert node.api.messages("flood", limit=1000)["gap"]
     assert node.api.metric("magpie_qos0_buffer_bytes") == 0
 
     node.api.keep_history("quota", qos0=True, user_bytes_per_day=1024)

@@ -65,6 +65,10 @@ impl Generator {
         let plan = &mut self.plan;
         plan.has_sensors =
             plan.has_history && plan.seed % 4 == 1 && !plan.steps.iter().any(needs_quiet);
+        if plan.has_sensors && plan.seed % 8 == 5 {
+            let (name, value) = crate::plan::SMALL_QOS0_BUFFER;
+            plan.settings.insert(name.to_owned(), value.to_owned());
+        }
     }
 }
 

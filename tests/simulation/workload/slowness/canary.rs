@@ -229,6 +229,20 @@ impl Canary {
         self.send(Packet::Publish(publish)).await
     }
 
+    /// Sends QoS 0 messages in one write.
+    pub(crate) async fn send_burst(
+        &mut self,
+        topic: &str,
+        payloads: &[String],
+    ) -> anyhow::Result<()> {
+        let burst = payloads
+            .iter()
+            .map(|it| self.message(topic, it, QoS::AtMostOnce));
+        let packets = burst.map(Packet::Publish).collect();
+        let sent = self.wire.send(packets).await;
+        sent.with_context(|| self.name.clone())
+    }
+
     fn message(&mut self, topic: &str, payload: &str, qos: QoS) -> Publish {
         Publish {
             dup: false,

@@ -116,6 +116,10 @@ async fn messages(
         selection.after = topic.map(|it| (it, Position(*position)));
         selection.upto = Position(*upto);
     }
+    if after.is_none() {
+        let filters = [selection.filter.clone()];
+        cluster.qos0.settle_history(filters).await;
+    }
     let upto = selection.upto;
     let mut pages = cluster.history.read(partition, &[selection]).await?;
     let page = pages.pop().unwrap_or_default();

@@ -55,6 +55,8 @@ impl Reader {
                 Err(failure) => results[at] = Err(failure),
             }
         }
+        let filters = parts.values().flatten().map(|(_, it)| it.filter.clone());
+        self.cluster.qos0.settle_history(filters).await;
         let reads = parts
             .into_iter()
             .map(|(partition, parts)| self.summarize(partition, parts));

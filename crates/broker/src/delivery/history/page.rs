@@ -135,6 +135,10 @@ impl Reader {
         selection.skips_ordinary = amended.is_some();
         selection.kinds = query.kinds.clone();
         selection.is_newest_first = query.after.is_none() && query.from.is_none();
+        if query.before.is_none() {
+            let filters = [selection.filter.clone()];
+            self.cluster.qos0.settle_history(filters).await;
+        }
         let pages = self.read(partition, std::slice::from_ref(&selection)).await;
         let page = pages?.pop().unwrap_or_default();
         let (floor, floor_ms) = page.floor.ok_or_else(Failure::no_history)?;

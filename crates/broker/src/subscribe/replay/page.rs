@@ -82,13 +82,18 @@ pub(super) async fn read(
     page.messages
         .retain(|it| has_rule(&rules, &part.rules, &it.message.topic));
     let kept = kept_by(&reader.cluster, &rules, &page);
-    let notice = follows_gap(part, &page, &kept).then(|| {
-        let complete_from_ms = page.floor.map(|_| page.complete_from_ms);
+    let gap = if follows_gap(part, &page, &kept) {
+        Some(("not_kept", page.floor.map(|_| page.complete_from_ms)))
+    } else {
+        let is_interrupted = part.may_lack_qos0(&page.messages);
+        is_interrupted.then(|| ("interrupted", Some(reader.cluster.clock.later_ms())))
+    };
+    let notice = gap.map(|(reason, complete_from_ms)| {
         let replay = (&part.filter, part.start.as_str());
         part.notice(gap_notice(
             &reader.metrics,
             replay,
-            "not_kept",
+            reason,
             complete_from_ms,
         ))
     });

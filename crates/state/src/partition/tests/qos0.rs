@@ -1,7 +1,7 @@
 //! The copies of QoS 0 messages for history and sinks.
 
 use super::*;
-use crate::{Archived, EncodedRecords, HistoryRule, HistoryRules, Version};
+use crate::{Archived, EncodedRecords, HistoryRule, HistoryRules, Qos0Loss, RuleSet, Version};
 
 fn reading(to: &'static str, reach: Reach) -> Publish {
     let mut publish = Publish {
@@ -127,6 +127,29 @@ fn the_option_at_the_index_of_a_message_decides_also_after_a_restart() {
     let taken = sent_at.map(|at| series[0].takes(at, &topic("a/b"), true));
     assert_eq!(taken, options);
     assert_eq!(sent_at.map(|at| series[1].qos0.contains(at)), options);
+}
+
+#[test]
+fn a_loss_is_a_gap_over_its_batch_in_the_rules_that_it_names() {
+    let mut replica = Replica::configured();
+    set_option(&mut replica, true);
+    let rule = replica.state.history().rules().next().unwrap().0.clone();
+    for (id, count) in [(2, 0), (1, 1)] {
+        let loss = Qos0Loss {
+            rules: RuleSet::of([&HistoryRule { id, ..rule.clone() }]),
+            until_ms: 7,
+        };
+        let lost = Record::Qos0Lost { loss, preceding: 1 };
+        replica.send(A1, &[copy("b"), copy("a/b"), lost]);
+        let gap = HistoryGap {
+            above: Position::at(replica.index, 0),
+            upto: Position::at(replica.index, 2),
+            until_ms: 7,
+        };
+        let reloaded = replica.reloaded();
+        let (_, extent) = reloaded.history().rules().next().unwrap();
+        assert_eq!(extent.gaps, vec![gap; count]);
+    }
 }
 
 #[test]
