@@ -218,7 +218,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} finds no majority of clocks that agree, so it expires nothing and publishes no scheduled message. Check NTP on all nodes"
+          summary: "{{ $labels.instance }} finds no majority of clocks that agree, so it deletes no expired message and publishes no scheduled message. Check NTP on all nodes"
       - alert: MagpieSlowDisk
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(magpie_log_fsync_seconds_bucket[5m]))) > 0.1
         for: 10m

@@ -40,4 +40,4 @@ tests:
         alertname: MagpieClocksDisagree
         exp_alerts:
           - exp_labels: {job: magpie, instance: a, severity: critical}
-            exp_annotations: {summary: "a finds no majority of clocks that agree, so it expires nothing and publishes no scheduled message. Check NTP on all nodes"}
+            exp_annotations: {summary: "a finds no majority of clocks that agree, so it deletes no expired message and publishes no scheduled message. Check NTP on all nodes"}
