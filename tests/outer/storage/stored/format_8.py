@@ -18,7 +18,7 @@ from kit.chats import device, marker_path
 from kit.cluster import Cluster, Node
 from kit.mqtt.blocking import Client
 from report import check, wait_until
-from storage.inspection import accepts_token, history, payloads
+from storage.inspection import accepts_token, files_with, history, payloads
 from storage.stored import format_7
 from storage.stored.sample import DECADE_S, WILL_DELAY_S, mosquitto, persistent
 
@@ -211,11 +211,10 @@ def check_users(node: Node, part: str) -> None:
 
 
 def check_revocations(node: Node, revocations: Json) -> None:
-    """The sample ages, and a revocation without `for_s` ends after 30 days in data format 8."""
+    """A revocation without `for_s` is stored with a duration of 30 days, and must outlast them."""
     for user, revocation in revocations.items():
         check(accepts_token(node, user, revocation["valid_from_s"]), f"a new token of {user:.40} is refused")
-        if time.time() + 600 < revocation["until_ms"] / 1000:
-            check(not accepts_token(node, user, revocation["valid_from_s"] - 1), f"a revoked token of {user:.40} is accepted")
+        check(not accepts_token(node, user, revocation["valid_from_s"] - 1), f"a revoked token of {user:.40} is accepted")
 
 
 def check_readings(node: Node, part: str, ids: list[str]) -> None:
@@ -256,11 +255,12 @@ def check_schedule(node: Node, due_ms: dict[str, int]) -> None:
 
 
 def check_delivered(node: Node, home: Path) -> None:
-    """Takes the queued messages and the backlog of the sink."""
+    """Takes the queued messages and the backlog of the sink, and changes a revocation."""
     assigned = json.loads((home / FILE).read_text())
     tasks = mosquitto("sub", node, "-i", "clerk", "-c", "-q", "1", "-t", "none", "-C", len(PARTS), "-W", "60")
     check(sorted(tasks) == list(PARTS), f"the member of the $queue/ group received {tasks}")
     check_expired(node)
+    check_cancellation(node, assigned["filed"]["revocations"], assigned["due_ms"])
     check_push_events(node, {part: assigned[part]["pushed"] for part in PARTS})
     bodies = []
     wanted = [*(it for part in PARTS for it in assigned[part]["readings"]), *(preview(part, "kept") for part in PARTS)]
@@ -277,6 +277,21 @@ def check_expired(node: Node) -> None:
         door.send(packets.subscribe([EXPIRING], qos=1, version=4) + packets.publish(EXPIRING, b"new", 1, version=4))
         first = door.receive(packets.PUBLISH).payload
     check(first == b"new" and payloads(node, EXPIRING) == ["new"], "an expired message is served")
+
+
+def check_cancellation(node: Node, revocations: Json, due_ms: dict[str, int]) -> None:
+    """A revocation outlasts the erasure of its user, and a further one cancels a scheduled message."""
+    node.api.call("DELETE", "/users/default-filed/data")
+    check_revocations(node, revocations)
+    revoked = node.api.call("DELETE", "/users/decade-filed/tokens?cancel_scheduled=true")
+    if time.time() + 600 < due_ms["birthday/filed"] / 1000:
+        check(revoked["scheduled"] == 1 and not node.api.get("/delayed", sender="decade-filed")["messages"], f"the revocation is {revoked}")
+
+
+def check_flushed(node: Node) -> None:
+    """A flush removes the texts that the release has cleared, but left on the disk."""
+    for text in ("cleared data", "cleared private"):
+        check(not (files := files_with(node.directory, text)), f"after a flush, {files} have the {text} text")
 
 
 def check_push_events(node: Node, pushed: dict[str, dict[str, str]]) -> None:

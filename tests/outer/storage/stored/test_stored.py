@@ -135,6 +135,8 @@ def check_upgrade(cluster):
     one.ctl("erasure", "topic", "long/none")
     one.ctl("erasure", "flush")
     assert not any(map(features.is_deferred_on_disk, cluster.nodes)), "the deferred erasure has left its message on a disk"
+    for node in cluster.nodes:
+        format_8.check_flushed(node)
     two.stop()
     two.start()
     cluster.wait_ready()
