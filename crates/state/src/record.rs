@@ -27,6 +27,7 @@ mod will;
 use magpie_codec::{PacketId, QoS, Text, TopicFilter, TopicName};
 
 pub use archived::Archived;
+pub(crate) use archived::optional_bytes;
 pub use connection::{ConnectionDetails, ConnectionRecord};
 pub use encoded::EncodedRecords;
 pub use erasure::{Erasure, Erasures};

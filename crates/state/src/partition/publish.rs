@@ -277,7 +277,7 @@ impl MessageHandler<'_> {
     fn frees(&self, bytes: u64, publish: &Publish) -> bool {
         publish.is_delete()
             || self.retained.is_cleared_by(publish)
-            || self.retained.frees(bytes, publish, self.version)
+            || self.retained.is_shrunk_by(bytes, publish, self.version)
     }
 
     /// Takes the memory for a new message's idempotency key and Packet Identifier from the

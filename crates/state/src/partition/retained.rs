@@ -11,6 +11,7 @@ use super::holdings::Holdings;
 use super::memory::{Headroom, MessageCost, Weight};
 use super::retained_order::{Clearings, LastWrite, may_be_outdated_by};
 use super::{Changed, PartitionLimits, table};
+use crate::record::optional_bytes;
 use crate::wire::read_u64;
 use crate::{
     Archived, DecodeError, Erasure, Extensions, Position, Publish, PublishHead, Reach, Record,
@@ -94,7 +95,7 @@ impl RetainedMessages {
         }
         let entry = Entry::new(position, publish);
         let outcome = self.check_limits(&entry, publish, limits, headroom, version);
-        if outcome != RetainOutcome::Done && !self.frees(0, publish, version) {
+        if outcome != RetainOutcome::Done {
             self.not_kept += 1;
             return outcome;
         }
@@ -114,14 +115,19 @@ impl RetainedMessages {
         version: Version,
     ) -> RetainOutcome {
         let topic = publish.message.topic.as_str();
-        let bytes = entry.record().len() as u64;
         let known = self.by_topic.get(topic);
-        let room_before = known.map_or(0, |known| known.record().len() as u64);
+        let is_replacement = known.is_some() && version >= Version::RETAINED_AT_LIMITS;
+        let size = |it: &Entry| {
+            if is_replacement {
+                it.bare_bytes()
+            } else {
+                it.record().len() as u64
+            }
+        };
+        let bytes = size(entry);
+        let room_before = known.map_or(0, size);
         let mut bytes_max = limits.retained_bytes_max;
-        if version >= Version::RETAINED_AT_LIMITS
-            && known.is_some()
-            && bytes <= room_before + SLIGHT_GROWTH_BYTES
-        {
+        if is_replacement && bytes <= room_before + SLIGHT_GROWTH_BYTES {
             bytes_max = bytes_max.saturating_add(bytes_max / SLIGHT_GROWTH_DIVISOR);
         }
         // A record of data format 1 has no owner. The bytes that the owner adds must not prevent its replacement.
@@ -136,26 +142,26 @@ impl RetainedMessages {
                 .holdings
                 .count(entry.user())
                 .admits(1, limits.retained_max, version);
-        let memory_before = known.map_or(0, |known| known.memory(topic));
+        let memory = |it: &Entry| it.memory(size(it), topic);
         if grows_too_much || is_one_too_many {
             RetainOutcome::Full
-        } else if headroom.admits(entry.memory(topic).saturating_sub(memory_before)) {
+        } else if headroom.admits(memory(entry).saturating_sub(known.map_or(0, memory))) {
             RetainOutcome::Done
         } else {
             RetainOutcome::MemoryFull
         }
     }
 
-    /// Whether a publish removes a retained message, or replaces it with one that takes at least
-    /// `bytes` less memory. It is always false before data format 9.
-    pub(super) fn frees(&self, bytes: u64, publish: &Publish, version: Version) -> bool {
+    /// Whether a publish replaces a retained message with one that takes at least `bytes` less
+    /// memory. It is always false before data format 9.
+    pub(super) fn is_shrunk_by(&self, bytes: u64, publish: &Publish, version: Version) -> bool {
         if version < Version::RETAINED_AT_LIMITS || !publish.head().changes_retained() {
             return false;
         }
-        let known = self.by_topic.get(publish.message.topic.as_str());
-        known.and_then(Entry::read).is_some_and(|known| {
-            publish.message.payload.is_empty()
-                || bare_memory(publish) + bytes <= bare_memory(&known.publish)
+        let topic = publish.message.topic.as_str();
+        let memory = |it: &Entry| it.memory(it.bare_bytes(), topic);
+        self.by_topic.get(topic).is_some_and(|known| {
+            memory(&Entry::new(Position::START, publish)) + bytes <= memory(known)
         })
     }
 
@@ -491,8 +497,16 @@ impl Entry {
         }
     }
 
-    fn memory(&self, topic: &str) -> u64 {
-        COST.of(1, self.record().len() as u64) + self.topic_bytes(topic)
+    /// The memory that it takes with a record of this size.
+    const fn memory(&self, record_bytes: u64, topic: &str) -> u64 {
+        COST.of(1, record_bytes) + self.topic_bytes(topic)
+    }
+
+    /// The size of its record without the fields that only some writes have. They must neither keep
+    /// a message from replacing one of the same size, nor make room for a larger one.
+    fn bare_bytes(&self) -> u64 {
+        let record = self.record();
+        (record.len() - optional_bytes(record).unwrap_or(0)) as u64
     }
 
     fn position(&self) -> Position {
@@ -544,18 +558,6 @@ impl Entry {
             _ => None,
         }
     }
-}
-
-/// The memory of a retained message without the fields of a fixed size that only some writes have.
-/// Those fields must not keep a message from replacing one of the same size.
-fn bare_memory(publish: &Publish) -> u64 {
-    let bare = Publish {
-        dedup: None,
-        original: None,
-        extensions: Extensions::NONE,
-        ..publish.clone()
-    };
-    Entry::new(Position::START, &bare).memory(publish.message.topic.as_str())
 }
 
 /// Whether `copy` is the stored copy of a retained message.

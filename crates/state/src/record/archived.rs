@@ -37,6 +37,26 @@ pub struct Archived<'a> {
     pub body: &'a [u8],
 }
 
+/// The bytes that a publish record spends on its Packet Identifier, its extensions and the digest
+/// of its original. Returns `None` if the record is cut off.
+pub(crate) fn optional_bytes(record: &[u8]) -> Option<usize> {
+    let flags = *record.get(1)?;
+    let dedup = if flags & DEDUP == 0 { 0 } else { 10 };
+    if flags & MORE == 0 {
+        return Some(dedup);
+    }
+    let (client_length, rest) = record.get(CLIENT_AT..)?.split_first_chunk()?;
+    let rest = rest.get(usize::from(u16::from_le_bytes(*client_length)) + dedup..)?;
+    let block = block_length(rest)?;
+    let original = if rest.get(block)? & ORIGINAL == 0 {
+        0
+    } else {
+        8
+    };
+    // The second byte of flags follows the block.
+    Some(dedup + block + 1 + original)
+}
+
 impl<'a> Archived<'a> {
     /// Splits the bytes of exactly one record. Returns `None` if it is no publish.
     #[must_use]

@@ -295,12 +295,12 @@ fn a_will_beyond_the_quota_still_replaces_the_retained_message() {
         ..from("eve", "chat/1", bytes)
     };
     assert!(stores(&mut replica, status(900)));
-    assert!(!stores(&mut replica, status(100)));
+    assert!(!stores(&mut replica, status(101)));
     let will = [Record::Publish(status(200))];
     let outcome = replica.send(NodeIncarnation::outbox(THERE), &will);
     assert_eq!(outcome.rejected, [(0, Rejection::HistoryQuota)]);
     let found = replica.state.retained().matching(&filter("#"), None, 1);
-    assert_eq!(found[0].publish.message.payload.len(), 200);
+    assert_eq!(found[0].publish.message, status(200).message);
 }
 
 #[test]

@@ -327,8 +327,13 @@ fn a_retained_write_that_frees_memory_passes_every_limit() {
         ..from(HEAVY, "status", 6)
     };
     same_size.extensions.retained_stamp = Some(1);
+    same_size.original = Some(1);
+    same_size.dedup = Some(Dedup {
+        session: Epoch(1),
+        packet_id: packet_id(1),
+    });
     assert!(accepts(&mut replica, Record::Publish(same_size)));
-    assert!(!replica.send(A1, &[retained(HEAVY, "status", 9)]).is_empty());
+    assert!(!accepts(&mut replica, retained(HEAVY, "status", 7)));
 
     let with_key = |bytes| {
         let mut publish = from(HEAVY, "big", bytes);
