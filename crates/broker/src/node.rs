@@ -1,5 +1,7 @@
 //! The broker of one node: starts the listeners and background tasks, and is the entry point for operators' requests.
 
+mod start;
+
 use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,57 +15,41 @@ use magpie_cluster::{Cluster, Events, OpaqueArc};
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_config::Problem;
 use magpie_session::{Eviction, SubscriptionChange};
-use magpie_state::{ClientId, PartitionId};
-use magpie_task::Live;
+use magpie_state::ClientId;
 use magpie_transport::{BindError, Listening, Stream, Transport};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use self::start::{build_shared, spawn_tasks};
 use crate::auth::access::Access;
-use crate::auth::{password_sharing, revocation};
+use crate::auth::revocation;
 use crate::chats::Chats;
-use crate::config::{CLOSE_TIMEOUT, CurrentConfig, ListenerFiles};
-use crate::connection::{CoarseTimers, Shared, wake_paused};
+use crate::config::{CLOSE_TIMEOUT, ListenerFiles};
+use crate::connection::Shared;
 use crate::delivery::clients::Clients;
 use crate::delivery::history::Reader;
-use crate::delivery::progress::{self, ProgressTracker};
 use crate::delivery::samplers::Sampled;
-use crate::delivery::share_groups::ShareGroups;
-use crate::delivery::subscribers::Subscribers;
-use crate::delivery::tail;
 use crate::drain_pace::evict_paced;
 use crate::handle::ClientInfo;
 use crate::latency::Latencies;
-use crate::limits::closing_turns::ClosingTurns;
-use crate::limits::dropped_publishes::DroppedPublishes;
-use crate::limits::over_limit::{OverLimitPolicy, Resender, Resends};
-use crate::limits::spent_budgets::SpentBudgets;
-use crate::limits::startups::Startups;
-use crate::listener::{self, Acceptor, ticket_sharing};
+use crate::limits::over_limit::{OverLimitPolicy, Resender};
+use crate::listener::{self, Acceptor};
 use crate::listener_table::Listeners;
 use crate::mailbox::Outcome;
-use crate::memory::{Memory, governor};
-use crate::metrics::Metrics;
+use crate::memory::Memory;
 use crate::operator::acl_preview::{self, Foresight};
 use crate::operator::census::{self, Census};
-use crate::operator::gauges::{self, Totals};
+use crate::operator::gauges::Totals;
 use crate::operator::shedding::Shedding;
 use crate::operator::subscription_change::{self, Away};
-use crate::operator::{clients, filters, receivers, sys_topics};
+use crate::operator::{clients, filters, receivers};
 use crate::packet_trace::{TraceWanted, Traced};
-use crate::publish::check::Checker;
 use crate::publish::{Accepted, NewMessage, NotPublished, publish_by_api};
-use crate::registry::Registry;
-use crate::registry::last_seen::LastSeen;
-use crate::sessions::conflicts::Conflicts;
-use crate::sessions::{Sessions, discards};
-use crate::subscribe::replay::PageReader;
 use crate::{
     ClientPage, ClientQuery, Config, FilterPage, FilterQuery, ReceiverPage, ReceiverPlace,
-    SubscriptionInfo, cluster_events, task,
+    SubscriptionInfo, task,
 };
 
 /// The broker of this node. Cheap to clone.
@@ -553,126 +539,4 @@ impl Node {
     pub fn config(&self) -> &Config {
         &self.0.shared.config
     }
-}
-
-/// Builds the parts that connections use, and starts the tasks of the share groups.
-fn build_shared(
-    config: Config,
-    cluster: Cluster,
-    access: Arc<Access>,
-    memory: Memory,
-    stop: &CancellationToken,
-) -> Result<Shared, Error> {
-    let startups = Arc::<Startups>::default();
-    let history = Arc::new(Reader::new(
-        cluster.clone(),
-        config.history.concurrent_reads,
-    ));
-    let chats = Chats::new(cluster.clone(), Arc::clone(&history), Arc::clone(&startups));
-    let checker = Checker::new(&config, cluster.clone(), Arc::clone(&history));
-    let checker = Arc::new(checker.map_err(Error::PublishCheck)?);
-    let metrics = Arc::new(Metrics::register());
-    let clients = Clients {
-        subscribers: Arc::new(Subscribers::new(cluster.partitions())),
-        registry: Arc::new(Registry::new()),
-        listeners: Arc::clone(&access.listeners),
-        metrics: Arc::clone(&metrics),
-        clock: cluster.clock.clone(),
-        memory: memory.clone(),
-    };
-    let shares = ShareGroups::start(&cluster, &clients.subscribers, &metrics, &memory, stop);
-    Ok(Shared {
-        sessions: Arc::new(Sessions {
-            cluster: cluster.clone(),
-            memory: memory.clone(),
-            limits: Live::new(config.session.limits(cluster.partitions())),
-            access: Arc::clone(&access),
-            checker: Arc::clone(&checker),
-            registry: Arc::clone(&clients.registry),
-            shares: Arc::clone(&shares),
-            last_seen: LastSeen::default(),
-            conflicts: Conflicts::default(),
-            startups,
-            closing_turns: ClosingTurns::new(),
-            discard_counts: Semaphore::new(discards::COUNTS_MAX),
-        }),
-        replays: Arc::new(PageReader {
-            cluster: cluster.clone(),
-            memory: memory.clone(),
-            slots: Semaphore::new(config.history.concurrent_replay_reads.into()),
-            metrics: Arc::clone(&metrics),
-        }),
-        tracker: Arc::new(ProgressTracker::new(cluster.partitions())),
-        coarse_timers: Arc::new(CoarseTimers::new(std::time::Instant::now())),
-        dropped_publishes: DroppedPublishes::register(),
-        resends: Resends::register(),
-        spent_budgets: SpentBudgets::default(),
-        has_ignored_retain: AtomicBool::new(false),
-        refuses_clients: AtomicBool::new(false),
-        shedding: Shedding::new(cluster.clone(), Arc::clone(&clients.registry)),
-        lease: cluster.health.lease.clone(),
-        current: Arc::new(CurrentConfig::new(config.clone())),
-        config: Arc::new(config),
-        cluster,
-        memory,
-        metrics,
-        access,
-        clients,
-        shares,
-        checker,
-        history,
-        chats: Arc::new(chats),
-    })
-}
-
-/// Starts the background tasks, each with the parts that it uses.
-fn spawn_tasks(shared: &Shared, acceptor: &Acceptor, events: Events, stop: &CancellationToken) {
-    let (config, cluster) = (|| Arc::clone(&shared.config), || shared.cluster.clone());
-    let (access, stop) = (|| Arc::clone(&shared.access), || stop.clone());
-    let clients = || shared.clients.clone();
-    let registry = || Arc::clone(&shared.clients.registry);
-    for partition in (0..shared.cluster.partitions()).map(PartitionId) {
-        let tail = shared.cluster.subscriptions.take_tail(partition);
-        task::spawn(tail::run(tail, cluster(), clients()));
-    }
-    let watches = || Arc::clone(&shared.chats.watches);
-    for queue in events {
-        task::spawn(cluster_events::run(queue, cluster(), clients(), watches()));
-    }
-    task::spawn(watches().run(stop()));
-    let slots = Arc::clone(&acceptor.slots);
-    let gauges = gauges::run(
-        Arc::clone(&shared.current),
-        cluster(),
-        access(),
-        slots,
-        clients(),
-        stop(),
-    );
-    task::spawn(gauges);
-    if shared.memory.usage().is_some() {
-        let slots = Arc::clone(&acceptor.slots);
-        let governing = governor::run(shared.memory.clone(), registry(), slots);
-        let stop = stop();
-        task::spawn(async move {
-            stop.run_until_cancelled(governing).await;
-        });
-    }
-    task::spawn(Arc::clone(&shared.coarse_timers).run(stop()));
-    let policy = shared.cluster.access.policy();
-    task::spawn(revocation::run(access(), registry(), policy, stop()));
-    let stop_waking = stop();
-    let waking = wake_paused(shared.lease.clone(), registry());
-    task::spawn(async move {
-        stop_waking.run_until_cancelled(waking).await;
-    });
-    let sharing = shared.config.auth.password_sharing;
-    let passwords = password_sharing::run(access(), registry(), cluster(), sharing, stop());
-    task::spawn(passwords);
-    let keys = Arc::clone(&shared.access.listeners.ticket_keys);
-    task::spawn(ticket_sharing::run(config(), cluster(), keys, stop()));
-    let interval = shared.config.sys_topics.interval;
-    task::spawn(sys_topics::run(interval, cluster(), clients(), stop()));
-    let (tracker, subscribers) = (Arc::clone(&shared.tracker), clients().subscribers);
-    task::spawn(progress::run(cluster(), tracker, subscribers, stop()));
 }
