@@ -245,6 +245,10 @@ def test_readings_survive_a_graceful_stop_and_a_dump_with_its_import(magpie: Pat
         copy.nodes[0].ctl("history", "remove", "g")
         assert history(copy.nodes[0], "g") == []
 
+    # A dumped reading needs no rule with the option, but any other does. A line without `retain` is not from a dump.
     dump.write_text(dump.read_text().replace('"qos0":true', '"qos0":false'))
-    refused = programs.run([magpie, "import", dump, "--dry-run", "--partitions", 2], code=None)
+    dry_run = [magpie, "import", dump, "--dry-run", "--partitions", 2]
+    programs.run(dry_run)
+    dump.write_text(dump.read_text().replace('"retain":false,', ""))
+    refused = programs.run(dry_run, code=None)
     assert refused.returncode != 0 and "keeps the QoS 0 messages" in refused.stdout + refused.stderr
