@@ -23,6 +23,8 @@ pub(super) type Amounts = HashMap<Publisher, u64, foldhash::fast::RandomState>;
 pub(super) struct Admission {
     /// The measured size, and what was admitted since.
     used: u64,
+    /// The value of `used` right after the measurement.
+    used_at_start: u64,
     ceiling: u64,
     reserve: u64,
     /// The smallest measured size since the index exceeded its ceiling. The reserve begins there, so
@@ -44,8 +46,11 @@ impl Admission {
         previous: Option<&Self>,
     ) -> Self {
         let earlier = previous.and_then(|it| it.overflow);
+        // The measurement lacks the messages that were admitted but are not applied yet.
+        let in_flight = previous.map_or(0, |it| it.used.saturating_sub(used.max(it.used_at_start)));
         Self {
-            used,
+            used: used + in_flight,
+            used_at_start: used + in_flight,
             ceiling,
             reserve,
             overflow: (used > ceiling).then(|| used.min(earlier.unwrap_or(used))),
@@ -116,6 +121,20 @@ mod tests {
         assert!(!admission.admit_clearing(1));
         assert_eq!(fill(&mut admission, Publisher(2)), RESERVE / 2);
         assert_eq!(fill(&mut admission, Publisher(3)), 0);
+    }
+
+    #[test]
+    fn a_measurement_counts_the_messages_that_are_in_flight() {
+        let measure = |used, previous: Option<&Admission>| {
+            let amounts = Amounts::from_iter([(HEAVY, used)]);
+            Admission::new(used, CEILING, RESERVE, amounts, previous)
+        };
+        let mut first = measure(9000, None);
+        assert!(first.admit(HEAVY, 3000));
+        let second = measure(10_000, Some(&first));
+        assert_eq!(second.used, 12_000);
+        // A message that the partition has rejected never arrives.
+        assert_eq!(measure(10_000, Some(&second)).used, 10_000);
     }
 
     #[test]
