@@ -77,7 +77,7 @@ impl Eraser {
                 only_sender: Some(user.clone()),
                 only_count: true,
                 accepts_awaited: true,
-                ..HistorySelection::new(chat.clone().into(), 1)
+                ..HistorySelection::for_erasure(chat, 1)
             }));
             let pages = self.history.read(partition, &searches).await?;
             for ((chat, _), page) in some.into_iter().zip(pages) {
