@@ -51,12 +51,8 @@ fn may_have_lost(record: &Record, session: &Session, at: At) -> bool {
         record.may_be_withheld(session.device, filter, Right::Subscribe, span)
     };
     let may_be_suspended = |message: &Message| {
-        let own = session
-            .matching(&message.topic)
-            .map(|it| it.filter.as_str());
-        let groups = GROUPS.iter().map(|it| it.1);
-        let mut filters = own.chain(groups.filter(|it| matches(it, &message.topic)));
-        filters.any(|it| is_denied(it, message.span.sent))
+        let mut groups = GROUPS.iter().map(|it| it.1);
+        groups.any(|it| matches(it, &message.topic) && is_denied(it, message.span.sent))
     };
     // A replay or a retained message can bring what the queue has lost.
     let came_from_queue = |id, message: &Message| {
@@ -77,8 +73,10 @@ fn may_have_lost(record: &Record, session: &Session, at: At) -> bool {
     let has_notices = record.plan.announces_erasures && !record.erasures.is_empty();
     let may_lose_unrecorded = session.subscriptions.iter().any(|it| {
         let level = it.filter.split('/').next();
-        (has_notices || matches!(level, Some("#" | "+" | "$events" | CANARIES)))
-            && (has_limit || is_denied(&it.filter, it.span.sent))
+        has_limit && (has_notices || matches!(level, Some("#" | "+" | "$events" | CANARIES)))
     });
-    is_lost || may_lose_unrecorded
+    // The end of a suspension is reported whether or not a message was published meanwhile.
+    let mut subscriptions = session.subscriptions.iter();
+    let has_gap = subscriptions.any(|it| is_denied(&it.filter, it.span.sent));
+    is_lost || may_lose_unrecorded || has_gap
 }

@@ -72,7 +72,8 @@ pub(crate) async fn on_resume(
         .extract_if(.., |it| !may_subscribe(it));
     let mut denied: Vec<_> = denied.collect();
     let lost = count_queued(&sessions.cluster, session, &denied).await;
-    if lost != Some(0) && sessions.cluster.allows(Version::LOSS_FLAGS) {
+    let has_loss = lost != Some(0) || session.subscriptions.iter().any(has_gap);
+    if has_loss && sessions.cluster.allows(Version::LOSS_FLAGS) {
         let record = LossRecord::Resuming {
             client: client.clone(),
             epoch,
@@ -235,9 +236,10 @@ impl SuspensionChanges {
         epoch: Epoch,
         cursors: &[Cursor],
     ) -> Result<(), Error> {
-        if self.lost_permission && !self.suspended.is_empty() && cluster.allows(Version::LOSS_FLAGS)
-        {
-            let flagging = flag_loss(cluster, client, epoch, cursors, &self.suspended);
+        let has_gap = self.to_reactivate.iter().any(has_gap);
+        let may_lose = self.lost_permission && !self.suspended.is_empty();
+        if (has_gap || may_lose) && cluster.allows(Version::LOSS_FLAGS) {
+            let flagging = flag_loss(cluster, client, epoch, cursors, &self.suspended, has_gap);
             Box::pin(flagging).await?;
         }
         commit_all(cluster, client, epoch, self.suspended).await?;
@@ -247,19 +249,27 @@ impl SuspensionChanges {
 }
 
 /// Flags the session of a closing connection if messages are queued for the subscriptions that it
-/// is about to suspend.
+/// is about to suspend, or if it reactivates one that [has a gap](has_gap).
 async fn flag_loss(
     cluster: &Cluster,
     client: &ClientId,
     epoch: Epoch,
     cursors: &[Cursor],
     suspended: &[StoredSubscription],
+    has_gap: bool,
 ) -> Result<(), Error> {
     let stored = cluster.inspector.session(client).await?;
     let is_own = |it: &StoredSession| it.attached.is_some_and(|(of, _)| of == epoch);
     let Some(mut session) = stored.map(|it| *it).filter(is_own) else {
         return Ok(());
     };
+    if has_gap {
+        let record = LossRecord::Session {
+            client: client.clone(),
+            session: session.session,
+        };
+        return commit(cluster, client, record.into()).await;
+    }
     // The stored cursors lag, and would make the last deliveries look lost.
     session.merge_cursors(cursors);
     let queued = &cluster.queued;
@@ -267,6 +277,12 @@ async fn flag_loss(
         Some(record) => commit(cluster, client, record).await,
         None => Ok(()),
     }
+}
+
+/// Whether a subscription that is reactivated now may have missed messages. No partition knows
+/// whether any were published meanwhile. A shared subscription has left them to its group.
+fn has_gap(subscription: &StoredSubscription) -> bool {
+    subscription.suspended_qos().is_some() && !subscription.filter.is_shared()
 }
 
 /// Suspends a subscription, and returns a copy if that changed it.

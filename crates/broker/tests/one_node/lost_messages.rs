@@ -128,7 +128,7 @@ async fn a_limit_of_the_partition_is_reported_unless_the_message_has_expired() {
 }
 
 #[tokio::test]
-async fn a_suspension_is_reported_if_it_takes_a_message() {
+async fn a_suspension_is_reported_if_it_takes_a_message_and_when_it_ends() {
     let node = TestNode::start_with(allow_anonymous).await;
     node.add_rule(Effect::Allow, Action::Publish, "#").await;
     let rule = node.allow_subscribing("#").await;
@@ -162,7 +162,10 @@ async fn a_suspension_is_reported_if_it_takes_a_message() {
     }
     node.resume_expecting("offline", true).await;
     node.resume_expecting("quiet", false).await;
+    node.until_flag_is("reader", false).await;
+    node.until_flag_is("connected", true).await;
+
+    writer.publish("news", QOS1, "missed").await;
     node.allow_subscribing("#").await;
-    node.resume_expecting("connected", true).await;
-    node.resume_expecting("reader", false).await;
+    node.resume_expecting("reader", true).await;
 }
