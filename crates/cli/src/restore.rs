@@ -271,7 +271,7 @@ fn print_plan(plan: &Plan, has_directories: bool) {
         return;
     }
     println!(
-        "Bans, and revocations of permissions, memberships and API keys, that are newer than a source are undone: repeat them. So are erasures that no source has."
+        "Bans, and revocations of tokens, permissions, memberships and API keys, that are newer than a source are undone: repeat them. So are erasures that no source has."
     );
 }
 

@@ -90,9 +90,12 @@ def test_neither_an_impossible_iat_nor_a_long_name_escapes_a_revocation(node: No
 def test_a_lifetime_limit_that_would_lock_out_clients_is_reported(node: Node) -> None:
     now_s = int(time.time())
     with connect(node, "tablet", {"sub": "cy", "iat": now_s, "exp": now_s + 7200}):
-        changed = node.ctl("settings", "set", "auth.jwt_lifetime_max", "1h")
+        node.api.call("DELETE", "/users/departed/tokens")
+        assert "revocations of tokens end sooner" in node.ctl("settings", "set", "auth.jwt_lifetime_max", "1s", code=1).stderr
+        changed = node.ctl("settings", "set", "auth.jwt_lifetime_max", "1h", "--yes")
     assert "up to 7200 s" in changed.stdout + changed.stderr
     node.ctl("settings", "unset", "auth.jwt_lifetime_max")
+    assert "valid again" in node.ctl("user", "lift-revocation", "--ended").stdout
 
 
 def test_restrictions_apply_to_every_message_of_a_client_and_not_to_the_api(node: Node) -> None:

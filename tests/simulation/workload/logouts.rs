@@ -203,7 +203,7 @@ async fn end_by_lifetime(world: &World) -> anyhow::Result<()> {
     let lasting = issue("leaver");
     let short = || json!({"sub": "leaver", "iat": now_s(), "exp": now_s() + LIFETIME_S});
     revoke("leaver").insist(world).await;
-    let limit = json!({"set": {LIFETIME_MAX: format!("{LIFETIME_S}s")}});
+    let limit = json!({"set": {LIFETIME_MAX: format!("{LIFETIME_S}s")}, "confirm": true});
     Request::new("POST", "settings")
         .with(limit)
         .insist(world)

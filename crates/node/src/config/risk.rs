@@ -9,6 +9,7 @@ use super::cluster_wide::{duration, size};
 const JUMPS: &str = "after a jump of all clocks, messages expire and are published sooner, even if the clocks are wrong";
 const QUEUED: &str = "queued messages beyond the new limit are deleted";
 const RECORD: &str = "older erasures are deleted from the record, so a restore can undo them";
+const REVOCATIONS: &str = "revocations of tokens end sooner, and each that ends refuses the older tokens of all users, also if the limit is raised again";
 const SESSIONS: &str = "sessions are deleted sooner, with their queued messages";
 
 /// The data that is lost if a setting changes like this.
@@ -19,6 +20,7 @@ pub(crate) fn loss(name: &str, from: &Value, to: &Value) -> Option<&'static str>
             (size(to) < size(from), QUEUED)
         }
         "cluster.message_hold_age" => (is_stricter(age(to), age(from)), QUEUED),
+        "auth.jwt_lifetime_max" => (is_stricter(age(to), age(from)), REVOCATIONS),
         "cluster.clock_hold" => (duration(to) < duration(from), JUMPS),
         "cluster.retention" => {
             let old = from.as_array()?;
@@ -66,6 +68,7 @@ mod tests {
         let rule = |age| json!([{"filter": "a/#", "age": age}]);
         for (name, strict, generous) in [
             ("cluster.message_hold_age", json!("1d"), json!("0s")),
+            ("auth.jwt_lifetime_max", json!("1s"), json!("0s")),
             ("cluster.clock_hold", json!("0s"), json!("15m")),
             ("cluster.session_bytes_max", json!("9MiB"), json!("1GiB")),
             ("cluster.retention", rule("9h"), rule("1d")),

@@ -52,7 +52,7 @@ def test_ids_stay_and_never_repeat_and_session_present_is_0_once_or_1_on_request
             new = Cluster(magpie, 1, settings={"cluster.log_retain": "1s"})
             with new.restored(backup, *flags, "--partitions", 8 if present else 24) as plan:
                 (node,) = new.nodes
-                assert "are undone" in plan, f"no warning about revocations: {plan}"
+                assert "revocations of tokens" in plan, f"no warning about revocations: {plan}"
                 fresh = chat(node, "new")
                 assert min(fresh.values()) > max(used), "a new message id is not above all earlier ones"
                 used += fresh.values()

@@ -126,6 +126,11 @@ async fn risk(
     match name.as_str() {
         "cluster.chats" if *to == true => use_of(cluster, "$chats/").await,
         "cluster.delayed" if *to == true => use_of(cluster, "$delayed/").await,
+        "auth.jwt_lifetime_max"
+            if cluster.access.policy().borrow().tables().revocation_count() == 0 =>
+        {
+            Ok(None)
+        }
         "publish_check.filters" if *to != json!([]) => {
             let nodes = peer_query::all(cluster, &SettingsQuery {}).await.answers;
             for (node, settings) in nodes {

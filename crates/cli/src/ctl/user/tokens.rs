@@ -29,7 +29,7 @@ pub(super) struct LiftArgs {
     /// User name in the tokens
     #[arg(value_name = "NAME", required_unless_present = "ended")]
     name: Option<String>,
-    /// Instead, accept the tokens of all users that are older than a revocation that has ended
+    /// Instead, accept the tokens of all users that are older than a revocation that has ended, including the revoked ones
     #[arg(long, conflicts_with = "name")]
     ended: bool,
 }
@@ -75,7 +75,7 @@ impl LiftArgs {
             format!("the revocation of {} is lifted", escape(name))
         } else {
             node.lift_lowest_iat().send()?;
-            "the revocations that have ended refuse no token any more".to_owned()
+            "if revocations have ended, their unexpired tokens are valid again: revoke those of any stolen device once more".to_owned()
         };
         print(
             json,
