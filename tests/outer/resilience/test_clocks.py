@@ -258,10 +258,12 @@ def test_nothing_expired_is_served_after_a_long_stop(magpie):
         check_schedule(cluster)
         assert [message["topic"] for message in node.api.get("/delayed")["messages"]] == ["later"]
         node.api.publish("door/deleted", "", deletes=deleted)
+        assert "expired messages stay" in node.ctl("erasure", "status").stdout
 
         # If the clock was wrong instead, the hidden messages return, except for the deleted one.
         clocks.set(0, node)
         await_alarms(cluster, None)
+        assert "expired" not in node.ctl("erasure", "status").stdout
         assert len(node.api.get("/retained")["messages"]) == len(node.api.messages("door/unlock")["messages"]) == 1
         assert deleted not in {message["id"] for message in node.api.messages("door/deleted")["messages"]}
 

@@ -97,6 +97,9 @@ pub struct ErasureStatus {
     pub waiting_for: Vec<String>,
     /// The partitions that have work left.
     pub partitions: Vec<PartitionErasures>,
+    /// Whether expired messages stay on the disks, also in a flush, because cluster time is held.
+    #[serde(default)]
+    pub keeps_expired: bool,
 }
 
 /// The pending erasures of one partition.
@@ -204,12 +207,14 @@ fn status(cluster: &Cluster, pending: Vec<PendingErasures>) -> ErasureStatus {
         .iter()
         .flat_map(|it| it.waiting_for.clone())
         .collect();
+    let standing = cluster.health.time.standing();
     ErasureStatus {
         pending: pending.iter().map(|it| it.count).sum(),
         overdue: pending.iter().any(|it| it.is_overdue),
         within_s: cluster.erasures.erase_within().as_secs(),
         old_within_s: cluster.erasures.erase_old_within().as_secs(),
         waiting_for: nodes.into_iter().collect(),
+        keeps_expired: standing.is_some_and(|it| !it.is_agreed || it.held_jump_ms > 0),
         partitions: Vec::from_iter(pending.into_iter().map(|it| PartitionErasures {
             partition: it.partition.0,
             pending: it.count,

@@ -116,6 +116,11 @@ pub(super) fn outcome(erased: &ErasedMessages) -> String {
 }
 
 fn print_status(status: &ErasureStatus) {
+    if status.keeps_expired {
+        println!(
+            "expired messages stay on the disks while cluster time is held: see `magpie ctl alarms`, and flush after the hold"
+        );
+    }
     if status.partitions.is_empty() {
         println!("no erased message is on a disk");
         return;
