@@ -53,6 +53,8 @@ fn a_cluster_with_logins_is_not_left_open_to_every_user() {
 
     let rule = node.ctl("acl add allow subscribe user/%u")["id"].clone();
     assert_eq!(node.ctl("membership add ann chat/2")["changed"], 1);
+    let preview = node.prints(&format!("ctl acl remove {rule} --dry-run"));
+    assert!(preview.contains("--open"), "{preview}");
     let why = node.try_ctl(&format!("acl remove {rule}"), "").unwrap_err();
     assert!(why.contains("--open"), "{why}");
     let (code, _, _) = node.run("pub -q 1 -t chat/2 -n -u eve -P secret");

@@ -122,7 +122,7 @@ impl Foresight {
             text += "\n";
         }
         if self.preview.opens {
-            text += "No rule is left after this: every client that may connect can publish and subscribe to everything except $events/.\n";
+            text += "No rule is left after this: every client that may connect can publish and subscribe to everything except $events/. While clients must log in, this needs --open.\n";
         }
         text += &match self.preview.losing {
             0 => format!(
