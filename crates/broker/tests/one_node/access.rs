@@ -419,7 +419,7 @@ async fn a_stored_session_goes_on_without_what_it_lost() {
     bob.publish("a/x", QoS::AtLeastOnce, "in between").await;
     node.allow("a/#").await;
     assert_eq!(ann.closed_with().await, ReasonCode::ServerBusy);
-    node.gone("phone").await;
+    node.detached("phone").await;
     bob.publish("a/x", QoS::ExactlyOnce, "since").await;
     let (mut ann, connack) = TestClient::greet(node.address, "phone", durable("ann")).await;
     assert!(connack.session_present);

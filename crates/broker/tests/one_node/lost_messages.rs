@@ -158,7 +158,7 @@ async fn a_suspension_is_reported_if_it_takes_a_message_and_when_it_ends() {
     for (id, mut client) in [("connected", connected), ("reader", reader)] {
         assert_eq!(client.closed_with().await, ReasonCode::NotAuthorized);
         drop(client);
-        node.gone(id).await;
+        node.detached(id).await;
     }
     node.resume_expecting("offline", true).await;
     node.resume_expecting("quiet", false).await;

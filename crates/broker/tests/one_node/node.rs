@@ -105,6 +105,19 @@ impl TestNode {
         let is_here = || self.node.clients().iter().any(|it| &*it.client.0 == id);
         crate::until("a client that is gone", || !is_here()).await;
     }
+
+    /// Waits until the end of a connection is committed. An evicted one is [gone](Self::gone) earlier.
+    pub(crate) async fn detached(&self, id: &'static str) {
+        let client = ClientId(Text::from_static(id));
+        let detaching = async {
+            while let Some(session) = self.cluster.inspector.session(&client).await.unwrap()
+                && session.attached.is_some()
+            {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(PATIENCE, detaching).await.expect(id);
+    }
 }
 
 async fn cluster(
