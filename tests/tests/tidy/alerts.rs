@@ -30,7 +30,7 @@ fn the_manual_lists_every_kind_of_alarm_and_every_alert() {
     let read = |path| fs::read_to_string(root().join(path)).expect(path);
     let page = read("docs/reference/alarms.md");
 
-    let source = read("crates/admin/src/alarms/kind.rs");
+    let source = read("crates/server/admin/src/alarms/kind.rs");
     let variants = source.lines().filter_map(|line| line.strip_suffix(','));
     let variants = variants.map(str::trim).filter(|it| !it.contains('('));
     let kinds: BTreeSet<String> = variants.map(snake_case).collect();

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::PathBuf;
 
-use super::tree::{fail_on, root};
+use super::tree::{FOLDERS, crate_directory, fail_on, root, sources};
 
 /// Each crate and those of ours that it uses, lowest first. A crate may only use crates above its line.
 const ARROWS: &[(&str, &[&str])] = &[
@@ -345,19 +346,30 @@ fn arrows_point_one_way() {
 }
 
 #[test]
-fn every_crate_has_its_arrows() {
-    let crates = fs::read_dir(root().join("crates")).expect("the crates");
-    let is_npm_package = |it: &fs::DirEntry| it.path().join("package.json").exists();
-    for entry in crates
-        .flatten()
-        .filter(|it| it.path().is_dir() && !is_npm_package(it))
-    {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        assert!(
-            ARROWS.iter().any(|(krate, _)| *krate == name),
-            "{name} is not in ARROWS"
-        );
+fn no_crate_uses_one_of_a_later_folder() {
+    let rank = |krate: &str| {
+        let directory = crate_directory(krate)?;
+        FOLDERS
+            .iter()
+            .position(|folder| directory.starts_with(&format!("crates/{folder}/")))
+    };
+    let mut wrong = Vec::new();
+    for (krate, uses) in ARROWS {
+        let Some(own) = rank(krate) else { continue };
+        let later = uses.iter().filter(|it| rank(it).is_none_or(|it| it > own));
+        wrong.extend(later.map(|used| format!("{krate} uses {used}")));
     }
+    fail_on(&wrong, "see the code map in docs/ARCHITECTURE.md");
+}
+
+#[test]
+fn every_crate_has_its_arrows() {
+    let names: Vec<&str> = ARROWS.iter().map(|(krate, _)| *krate).collect();
+    let missing: Vec<String> = sources()
+        .filter(|file| !file.is_in(&names))
+        .map(|file| file.path)
+        .collect();
+    fail_on(&missing, "the crate is not in ARROWS");
 }
 
 #[test]
@@ -370,7 +382,7 @@ fn pure_crates_use_nothing_that_does_io() {
                 wrong.push(format!("{krate} uses {used}"));
             }
         }
-        let build_script = root().join("crates").join(krate).join("build.rs");
+        let build_script = directory(krate).join("build.rs");
         assert!(!build_script.exists(), "{krate} has a build script");
     }
     fail_on(&wrong, "not on the list of what pure crates may use");
@@ -427,11 +439,14 @@ fn ours(dependencies: &BTreeSet<String>) -> BTreeSet<String> {
         .collect()
 }
 
-fn manifest(krate: &str) -> toml::Table {
-    let directory = match krate {
+fn directory(krate: &str) -> PathBuf {
+    match krate {
         "tests" => root().join("tests"),
-        krate => root().join("crates").join(krate),
-    };
-    let text = fs::read_to_string(directory.join("Cargo.toml")).expect("a manifest");
+        krate => root().join(crate_directory(krate).expect("a crate")),
+    }
+}
+
+fn manifest(krate: &str) -> toml::Table {
+    let text = fs::read_to_string(directory(krate).join("Cargo.toml")).expect("a manifest");
     text.parse().expect("a manifest in TOML")
 }

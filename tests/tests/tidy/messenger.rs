@@ -8,7 +8,7 @@ use std::fs;
 
 use super::modules::{paths, tokens};
 use super::source::is_test;
-use super::tree::{File, fail_on, root, sources};
+use super::tree::{File, fail_on, root, short_path, sources};
 
 /// The modules that a message passes from its publisher to a subscriber, with their submodules.
 const PUBLISH_PATH: [&str; 18] = [
@@ -110,7 +110,7 @@ fn listed_points(page: &str) -> BTreeSet<Point> {
 fn used_points() -> BTreeSet<Point> {
     let mut files: Vec<File> = sources().filter(|file| !is_test(file)).collect();
     for file in &mut files {
-        file.path = file.path["crates/".len()..].replacen("/src/", "/", 1);
+        file.path = short_path(&file.path);
     }
     let reexported: Vec<&str> = files
         .iter()

@@ -19,7 +19,7 @@ fn no_type_has_too_many_methods() {
             *counts.entry(format!("{krate}: {name}")).or_default() += count;
         }
     }
-    assert!(counts["crates/state: PartitionState"] > 0);
+    assert!(counts["crates/data/state: PartitionState"] > 0);
     let found: Vec<String> = counts
         .iter()
         .filter(|(_, count)| **count > METHODS_MAX)

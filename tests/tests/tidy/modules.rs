@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::arrows::CLUSTER;
-use super::tree::{File, fail_on, sources};
+use super::tree::{File, fail_on, short_path, sources};
 
 /// The most top-level modules that one cycle may have in any other crate.
 const CYCLE_MAX: usize = 5;
@@ -92,9 +92,8 @@ fn imports_are_found_in_every_spelling() {
 fn crates() -> BTreeMap<String, Vec<File>> {
     let mut crates: BTreeMap<String, Vec<File>> = BTreeMap::new();
     for File { path, text } in sources() {
-        let (krate, path) = path["crates/".len()..]
-            .split_once("/src/")
-            .expect("a source file");
+        let path = short_path(&path);
+        let (krate, path) = path.split_once('/').expect("a source file");
         let path = path.to_owned();
         crates
             .entry(krate.to_owned())

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-use super::tree::{fail_on, files, root};
+use super::tree::{fail_on, files, root, short_path, sources};
 
 #[test]
 fn decisions_are_numbered_without_gaps() {
@@ -46,16 +46,16 @@ fn links_and_their_anchors_exist() {
     fail_on(&dead, "dead links");
 }
 
-/// The page writes `crates/broker/src/publish.rs` as `broker/publish.rs`.
+/// The page writes `crates/server/broker/src/publish.rs` as `broker/publish.rs`.
 #[test]
 fn source_files_named_in_the_architecture_page_exist() {
     let text = fs::read_to_string(root().join("docs/ARCHITECTURE.md")).expect("the page");
+    let sources: Vec<String> = sources().map(|file| short_path(&file.path)).collect();
     let missing: Vec<String> = text
         .split('`')
         .filter(|word| word.ends_with(".rs") && !root().join(word).exists())
-        .filter_map(|word| word.split_once('/'))
-        .map(|(krate, path)| format!("crates/{krate}/src/{path}"))
-        .filter(|path| !root().join(path).exists())
+        .filter(|word| word.contains('/') && !sources.iter().any(|path| path == word))
+        .map(str::to_owned)
         .collect();
     fail_on(&missing, "docs/ARCHITECTURE.md names missing files");
 }

@@ -6,10 +6,10 @@ use super::tree::{fail_on, files};
 
 /// The product's place, the kit's place, two programs that need Linux, and this file.
 const PLACES: [&str; 5] = [
-    "crates/platform/",
+    "crates/base/platform/",
     "tests/src/platform.rs",
     "tests/simulation/",
-    "crates/raft/benches/floor.rs",
+    "crates/cluster/raft/benches/floor.rs",
     "tests/tests/tidy/platform.rs",
 ];
 

@@ -9,10 +9,7 @@ const LINES_MAX: usize = 650;
 #[test]
 fn pure_crates_have_no_clock_socket_task_lock_or_disk() {
     let found: Vec<String> = sources()
-        .filter(|file| {
-            PURE.iter()
-                .any(|krate| file.path.starts_with(&format!("crates/{krate}/")))
-        })
+        .filter(|file| file.is_in(&PURE))
         .flat_map(|file| {
             file.with_any(&[
                 "Instant::now",
@@ -41,7 +38,7 @@ fn pure_crates_have_no_clock_socket_task_lock_or_disk() {
 #[test]
 fn there_is_one_wall_clock() {
     let found: Vec<String> = sources()
-        .filter(|file| !file.path.starts_with("crates/failpoint/"))
+        .filter(|file| !file.path.starts_with("crates/base/failpoint/"))
         .flat_map(|file| file.with_any(&["SystemTime::now", "UNIX_EPOCH.elapsed"]))
         .collect();
     fail_on(&found, "use `magpie_failpoint::wall_clock` or `wall_ms`");
@@ -50,11 +47,7 @@ fn there_is_one_wall_clock() {
 /// Released log filters name `magpie_cluster` and its former modules, so a log's target must not be the path of its module.
 #[test]
 fn the_lower_crates_of_the_cluster_log_under_its_name() {
-    let is_lower = |file: &File| {
-        CLUSTER[..5]
-            .iter()
-            .any(|krate| file.path.starts_with(&format!("crates/{krate}/")))
-    };
+    let is_lower = |file: &File| file.is_in(&CLUSTER[..5]);
     let mut found = Vec::new();
     for file in sources().filter(is_lower) {
         let code: String = file.code().map(|(_, line)| line).collect();
@@ -131,10 +124,10 @@ fn nothing_unwraps_outside_tests() {
 fn boxed_errors_are_nowhere_and_anyhow_at_the_rim() {
     // The commands only print their errors.
     let commands = [
-        "crates/admin-client/",
-        "crates/bench/",
+        "crates/tools/admin-client/",
+        "crates/tools/bench/",
         "crates/cli/",
-        "crates/client-tools/",
+        "crates/tools/client-tools/",
     ];
     let found: Vec<String> = sources()
         .filter(|file| !commands.iter().any(|krate| file.path.starts_with(krate)))

@@ -27,7 +27,30 @@ pub(super) fn files() -> Vec<File> {
     files
 }
 
-/// Every file of Rust under `crates/*/src`.
+/// The folders of `crates/`, lowest first. The crate `cli` is outside them, and above them all.
+pub(super) const FOLDERS: [&str; 6] = ["base", "mqtt", "data", "cluster", "server", "tools"];
+
+/// The directory of the crate with this name, from the root of the repository.
+pub(super) fn crate_directory(name: &str) -> Option<String> {
+    let grouped = FOLDERS
+        .iter()
+        .map(|folder| format!("crates/{folder}/{name}"));
+    grouped
+        .chain([format!("crates/{name}")])
+        .find(|directory| root().join(directory).join("Cargo.toml").exists())
+}
+
+/// The form in which the documentation names a file: `crates/server/broker/src/publish.rs` is `broker/publish.rs`.
+pub(super) fn short_path(path: &str) -> String {
+    let in_crates = path.strip_prefix("crates/").unwrap_or(path);
+    let in_folder = in_crates
+        .split_once('/')
+        .filter(|(folder, _)| FOLDERS.contains(folder))
+        .map_or(in_crates, |(_, rest)| rest);
+    in_folder.replacen("/src/", "/", 1)
+}
+
+/// Every file of Rust in the `src` of a crate.
 pub(super) fn sources() -> impl Iterator<Item = File> {
     files()
         .into_iter()
@@ -47,8 +70,8 @@ fn collect(root: &Path, directory: &Path, files: &mut Vec<File>) {
         let name = entry.file_name().to_string_lossy().into_owned();
         let is_ours = !name.starts_with('.')
             || [".ci", ".dockerignore", ".gitignore"].contains(&name.as_str());
-        let is_made =
-            ["target", "data", "dist", "node_modules", "__pycache__"].contains(&name.as_str());
+        let is_made = ["target", "dist", "node_modules", "__pycache__"].contains(&name.as_str())
+            || name == "data" && directory != root.join("crates");
         if !is_ours || is_made {
             continue;
         }
@@ -65,6 +88,13 @@ fn collect(root: &Path, directory: &Path, files: &mut Vec<File>) {
 }
 
 impl File {
+    /// Whether the file belongs to one of these crates.
+    pub(super) fn is_in(&self, crates: &[&str]) -> bool {
+        let path = short_path(&self.path);
+        path.split_once('/')
+            .is_some_and(|(krate, _)| crates.contains(&krate))
+    }
+
     /// Numbered lines of code: without comments and, in a file of Rust, without what only tests see.
     pub(super) fn code(&self) -> impl Iterator<Item = (usize, &str)> {
         let is_test = self.path.contains("/tests/")

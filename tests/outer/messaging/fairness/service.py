@@ -130,7 +130,7 @@ def new_key() -> bytes:
 
 
 def name_in(partition: int, prefix: str) -> str:
-    """A random topic or client id in a partition, by the hash of `partition_of` in crates/state."""
+    """A random topic or client id in a partition, by the hash of `partition_of` in crates/data/state."""
     while True:
         name = prefix + secrets.token_hex(8)
         value = 0xCBF29CE484222325

@@ -101,7 +101,7 @@ class Device:
 
 
 def read_files(node):
-    """(position, sender, body) by topic, oldest first. The format is in run.rs and block.rs of crates/history."""
+    """(position, sender, body) by topic, oldest first. The format is in run.rs and block.rs of crates/data/history."""
     stored = defaultdict(list)
     # The series of a sink's backlog have the highest bit set.
     paths = [path for path in node.directory.glob("history/*/*.run") if int(path.name.partition("-")[0], 16) < 1 << 63]

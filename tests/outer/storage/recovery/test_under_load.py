@@ -153,7 +153,7 @@ def history_of(node, topic):
 
 
 def partition_of(topic):
-    """As `partition_of` in crates/state, for 8 partitions."""
+    """As `partition_of` in crates/data/state, for 8 partitions."""
     value = 0xCBF29CE484222325
     for byte in topic.encode():
         value = (value ^ byte) * 0x100000001B3 % 2**64

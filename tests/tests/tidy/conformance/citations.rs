@@ -133,9 +133,13 @@ impl Citations {
 
 impl Citation {
     fn is_of_a_client(&self) -> bool {
-        ["crates/client/", "crates/client-tools/", "crates/cli/"]
-            .iter()
-            .any(|krate| self.path.starts_with(krate))
+        [
+            "crates/mqtt/client/",
+            "crates/tools/client-tools/",
+            "crates/cli/",
+        ]
+        .iter()
+        .any(|krate| self.path.starts_with(krate))
     }
 }
 

@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use super::citations::{Citations, CitingItem};
 use super::rules::{Binds, Lacks, Rule, Rulebook};
+use crate::tidy::tree::short_path;
 
 const INTRO: &str = "\
 <!-- Made by the test `tidy` from tests/conformance and the citations in the sources: do not edit. -->
@@ -165,7 +166,7 @@ fn places(places: &[CitingItem]) -> String {
     for place in places {
         if place.path != path {
             path = &place.path;
-            let name = path.trim_start_matches("crates/").replacen("/src/", "/", 1);
+            let name = short_path(path);
             if !text.is_empty() {
                 text.push_str("<br>");
             }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-use crate::tidy::tree::{fail_on, root, sources};
+use crate::tidy::tree::{crate_directory, fail_on, root, sources};
 
 const INTRODUCTION: &str = "# Metrics
 
@@ -147,6 +147,6 @@ fn is_metric(text: &str) -> bool {
         let is_name = subject
             .bytes()
             .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_');
-        is_name && !root().join("crates").join(subject).exists()
+        is_name && crate_directory(subject).is_none()
     })
 }

@@ -1,7 +1,7 @@
 //! A persistent session's replay continues on other nodes, while messages are published.
 
 #[expect(dead_code, reason = "shared with the broker's tests")]
-#[path = "../../../../broker/tests/one_node/client.rs"]
+#[path = "../../../../server/broker/tests/one_node/client.rs"]
 mod client;
 
 use std::collections::{HashMap, HashSet};

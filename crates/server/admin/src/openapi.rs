@@ -55,7 +55,7 @@ fn the_document_is_current() {
 
 #[test]
 fn the_reference_page_is_current() {
-    check("../../docs/reference/http-api.md", &page::text());
+    check("../../../docs/reference/http-api.md", &page::text());
 }
 
 #[test]

@@ -6,10 +6,10 @@ use crate::route::Route;
 
 const INTRODUCTION: &str = r#"# HTTP API
 
-<!-- Generated from the routes in crates/admin: MAGPIE_WRITE_DOCS=1 cargo test -p magpie-admin openapi -->
+<!-- Generated from the routes in crates/server/admin: MAGPIE_WRITE_DOCS=1 cargo test -p magpie-admin openapi -->
 
 Every node serves the API at `http://HOST:9883/api/v1`, and answers for the whole cluster unless a route says "this node". The
-[OpenAPI document](../../crates/admin/src/openapi.json), also served at `/api/v1/openapi.json`, describes all parameters, fields and statuses.
+[OpenAPI document](../../crates/server/admin/src/openapi.json), also served at `/api/v1/openapi.json`, describes all parameters, fields and statuses.
 
 ```sh
 curl -H "Authorization: Bearer $MAGPIE_API_TOKEN" 'http://127.0.0.1:9883/api/v1/clients?nodes=all&limit=10'

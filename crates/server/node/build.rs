@@ -10,23 +10,23 @@ use std::{env, fs};
 /// reference. The section "" is the top level, whose keys are also flags.
 const SECTIONS: [(&str, &str, &str); 12] = [
     ("", "Settings", "src/config/settings.rs"),
-    ("", "ListenerConfig", "../transport/src"),
+    ("", "ListenerConfig", "../../mqtt/transport/src"),
     ("listeners.NAME", "NamedListener", "../broker/src"),
-    ("auth", "AuthConfig", "../auth/src"),
+    ("auth", "AuthConfig", "../../mqtt/auth/src"),
     (
         "publish_check",
         "PublishCheckConfig",
-        "../auth/src/publish_check",
+        "../../mqtt/auth/src/publish_check",
     ),
     ("session", "SessionConfig", "../broker/src"),
     ("mailbox", "MailboxConfig", "../broker/src"),
     ("history", "HistoryConfig", "../broker/src"),
     ("sys_topics", "SysTopicsConfig", "../broker/src"),
-    ("websocket", "WebSocketConfig", "../transport/src"),
+    ("websocket", "WebSocketConfig", "../../mqtt/transport/src"),
     (
         "cluster",
         "ClusterSettings",
-        "../partitions/src/config/settings.rs",
+        "../../cluster/partitions/src/config/settings.rs",
     ),
     ("http", "Limits", "../admin/src/config.rs"),
 ];
