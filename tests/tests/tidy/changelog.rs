@@ -8,7 +8,7 @@ use super::tree::{fail_on, root};
 fn every_release_with_a_new_data_format_warns_that_rollback_ends() {
     let read = |path| fs::read_to_string(root().join(path)).expect(path);
     let formats = read("crates/data/state/src/version/features.rs");
-    let changelog = read("CHANGELOG.md") + &read("docs/reference/older-releases.md");
+    let changelog = read("CHANGELOG.md");
     fail_on(
         &missing_warnings(&formats, &changelog),
         "the changelog lacks these warnings, each in the section of its release",
