@@ -46,10 +46,11 @@ fn links_and_their_anchors_exist() {
     fail_on(&dead, "dead links");
 }
 
-/// The page writes `crates/server/broker/src/publish.rs` as `broker/publish.rs`.
+/// The pages write `crates/server/broker/src/publish.rs` as `broker/publish.rs`.
 #[test]
-fn source_files_named_in_the_architecture_page_exist() {
-    let text = fs::read_to_string(root().join("docs/ARCHITECTURE.md")).expect("the page");
+fn source_files_named_in_the_architecture_pages_exist() {
+    let read = |path| fs::read_to_string(root().join(path)).expect(path);
+    let text = read("docs/ARCHITECTURE.md") + &read("docs/developers/features.md");
     let sources: Vec<String> = sources().map(|file| short_path(&file.path)).collect();
     let missing: Vec<String> = text
         .split('`')
@@ -57,7 +58,7 @@ fn source_files_named_in_the_architecture_page_exist() {
         .filter(|word| word.contains('/') && !sources.iter().any(|path| path == word))
         .map(str::to_owned)
         .collect();
-    fail_on(&missing, "docs/ARCHITECTURE.md names missing files");
+    fail_on(&missing, "the architecture pages name missing files");
 }
 
 #[test]
