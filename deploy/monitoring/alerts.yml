@@ -4,7 +4,7 @@ groups:
   - name: magpie
     rules:
       # Act immediately.
-      # Only a quorum can declare a node down, so this counts unreachable nodes. Release 0.2.0 has only the second metric.
+      # Only a quorum can declare a node down, so this counts unreachable nodes.
       - alert: MagpieNodeDown
         expr: max by (job) (magpie_members_unreachable or magpie_members{state="down"}) > 0
         for: 1m
@@ -280,7 +280,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refuses connections: it has reached max_connections or the open-file limit"
-      # Logins may be rare, and release 0.3.0 retries the JWKS only every 10 minutes. The longer windows catch repeated failures, but not a single one.
+      # Logins may be rare. The longer windows catch repeated failures, but not a single one.
       - alert: MagpieAuthServiceUnreachable
         expr: >-
           sum by (job) (rate(magpie_auth_http_errors_total[5m])) > 0
