@@ -122,7 +122,7 @@ def keeps_daily_backups(machine):
 
 
 def hourly_backups(machine):
-    """The switch that docs/guides/backup.md describes, with a key of the scope backup."""
+    """The switch that the changelog of 0.4.0 describes, with a key of the scope backup."""
     assert machine.run("stat --format %U:%a /etc/magpie/backup-hourly.env").strip() == "root:600", "other users can read the credentials"
     machine.run("""
         set -e

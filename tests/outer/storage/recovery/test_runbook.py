@@ -27,12 +27,16 @@ class Runbook:
         self.magpie, self.backup, self.cluster_id = magpie, backup, ""
         sections = (section.split("\n", 1) for section in PAGE.read_text().split("\n## ")[1:])
         self.blocks = {title: re.findall(r"```sh\n(.*?)```", text, re.DOTALL) for title, text in sections}
+        self.start_blocks = self.blocks.pop("Start the new cluster")
         (variables,) = self.blocks.pop("Before you start")
         self.names = set(re.findall(r"^(\w+)=", variables, re.MULTILINE))
 
     def follow(self, title, nodes_by_role):
-        """Runs each block of a section on the nodes that its first line names. After a restore, the nodes that follow get the new cluster id."""
-        for block in self.blocks.pop(title):
+        """Runs each block of a section on the nodes that its first line names. After a restore, it starts the nodes with the new cluster id."""
+        blocks = self.blocks.pop(title)
+        if any("magpie restore" in block for block in blocks):
+            blocks += self.start_blocks
+        for block in blocks:
             role, *commands = block.splitlines()
             for node in nodes_by_role[role.removeprefix("# On ")]:
                 for is_repeated in (False, True):
@@ -104,13 +108,14 @@ def test_the_commands_work_as_printed(magpie):
 
         expected = {"split": one.api.publish("chat/5", "split")}
         book.backup.unlink()
-        book.follow("Raise the number of partitions", {"one node": [one], "every node": nodes, "the node with the backup": [one], "the other nodes": [two, three]})
+        book.follow("Raise the number of partitions", {"every node": nodes, "the first node": [one], "the other nodes": [two, three]})
         assert fetch(two, 1, True) == expected, "the messages or their ids differ"
         wait_replicated(nodes, 32)
 
         expected = {"fourth": one.api.publish("chat/4", "fourth")}
         book.backup.unlink()
-        roles = {"one old node": [one], "every old node": nodes, "the first new node": elsewhere.nodes[:1], "the other new nodes": elsewhere.nodes[1:]}
+        roles = {"one old node": [one], "every old node": nodes, "the first new node": elsewhere.nodes[:1]}
+        roles |= {"the first node": elsewhere.nodes[:1], "the other nodes": elsewhere.nodes[1:]}
         try:
             book.follow("Move to another data center", roles)
             assert fetch(elsewhere.nodes[2], 1, True) == expected, "the messages or their ids differ"
