@@ -49,7 +49,7 @@ async fn any_node_tells_of_the_clients_of_all_and_who_is_missing() {
         }
         let expected = (0..9).map(|number| format!("phone{number} node{}", number % 3 + 1));
         assert_eq!(seen, expected.collect::<Vec<_>>());
-        // As 0.1.0 answers.
+        // Without `nodes=all`, a node lists only its own clients.
         let own = asked.http.get("/clients");
         assert_eq!(own["total"], 3);
         assert_eq!(own.get("missing"), None);

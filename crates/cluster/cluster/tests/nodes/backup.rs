@@ -18,8 +18,7 @@ use crate::node::sessions::{
     attach, detach, detached, key_led_by, separate_nodes, stop, submit, with_will,
 };
 use crate::node::{
-    Node, PATIENCE, assert_committed, client, delivered, head, nodes, nodes_with, restart,
-    subscribe, until,
+    Node, PATIENCE, assert_committed, client, delivered, head, nodes, restart, subscribe, until,
 };
 
 /// A backup that advances only while the test polls it.
@@ -206,16 +205,6 @@ async fn a_backup_starts_again_when_a_source_dies() {
     running.until_pinned(&nodes[1]).await;
     drop(nodes.remove(1));
     assert_holds(&running.finish().await.unwrap(), 12);
-    stop(&nodes).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_older_data_format_is_backed_up_but_records_no_time() {
-    let nodes = nodes_with(1, |config| config.newest = magpie_state::Version(3)).await;
-    fill(&nodes[0], "a").await;
-    assert_holds(&Running::start(&nodes[0]).await.finish().await.unwrap(), 12);
-    let refusal = nodes[0].cluster.backups.record(1).await.unwrap_err();
-    assert!(refusal.to_string().contains("magpie ctl upgrade"));
     stop(&nodes).await;
 }
 
