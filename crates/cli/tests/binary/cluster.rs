@@ -1,5 +1,5 @@
-//! Three nodes as real processes, from the clients' side: who is connected where makes no difference, and what was acknowledged
-//! arrives, also when nodes are killed. The tests are here because only this package knows where the binary is.
+//! Nodes as real processes, for what no stored plan of the simulation checks.
+//! The tests are here because only this package knows where the binary is.
 
 mod access;
 mod enforced;
@@ -8,7 +8,6 @@ mod faults;
 mod foreseen;
 mod groups;
 mod history_pages;
-mod load;
 mod losses;
 mod messages;
 mod operators;

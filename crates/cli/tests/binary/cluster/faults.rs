@@ -1,4 +1,4 @@
-//! Nodes die under load, and return.
+//! Real processes are killed or frozen. The simulation checks what is delivered under such faults.
 
 use std::time::Duration;
 
@@ -7,8 +7,6 @@ use magpie_codec::{ProtocolVersion, QoS, Text, TopicName, Will};
 use magpie_tests::{Cluster, Node, PATIENCE, Settings, within};
 use tokio::time::{sleep, timeout};
 
-use super::load::Load;
-
 /// While one node is gone the other two have only each other: neither is to close its clients when a slow machine holds up the other.
 const PATIENT: Settings<'_> = &[
     ("cluster.quorum_lost_after", "6s"),
@@ -16,56 +14,6 @@ const PATIENT: Settings<'_> = &[
 ];
 /// Each node then leads several partitions, which fail over at once.
 const PARTITIONS: (&str, &str) = ("partitions", "8");
-
-#[tokio::test(flavor = "multi_thread")]
-async fn each_node_is_killed_in_turn_and_returns() {
-    let mut cluster = Cluster::new(&[PATIENT, &[PARTITIONS]].concat()).started();
-    for killed in 0..3 {
-        let load = Load::start(&cluster, &format!("kill{killed}")).await;
-        sleep(Duration::from_secs(1)).await;
-        cluster.nodes[killed].kill();
-        sleep(Duration::from_secs(3)).await;
-        cluster.start();
-        sleep(Duration::from_secs(1)).await;
-        let account = load.end().await;
-        account.check();
-        for node in 0..3 {
-            assert_eq!(
-                account.heard[node].is_whole,
-                node != killed,
-                "node {killed} was killed; the subscriber on node {node}"
-            );
-            assert!(
-                !account.acknowledged[node].is_empty(),
-                "nothing was acknowledged on node {node}"
-            );
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn all_are_killed_and_started_again() {
-    let mut cluster = Cluster::new(&[PATIENT, &[PARTITIONS]].concat()).started();
-    for round in 0..2 {
-        let load = Load::start(&cluster, &format!("round{round}")).await;
-        sleep(Duration::from_secs(1)).await;
-        cluster.kill();
-        cluster.start();
-        load.end().await.check();
-
-        let again = Load::start(&cluster, &format!("again{round}")).await;
-        sleep(Duration::from_secs(1)).await;
-        let account = again.end().await;
-        account.check();
-        assert!(account.heard.iter().all(|heard| heard.is_whole));
-        assert!(
-            account
-                .acknowledged
-                .iter()
-                .all(|acknowledged| !acknowledged.is_empty())
-        );
-    }
-}
 
 /// Nobody waits for the lease of a process that is gone: here it lasts longer than the test.
 #[tokio::test(flavor = "multi_thread")]
@@ -82,51 +30,6 @@ async fn a_leader_that_was_killed_is_followed_at_once() {
             .expect("a new leader")
             .unwrap();
     }
-}
-
-/// P7: a node without quorum refuses, says so, and heals by itself.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_minority_acknowledges_nothing_and_heals() {
-    let mut cluster = Cluster::new(&[]).started();
-    let client = cluster.nodes[0].client(ProtocolVersion::V5).await;
-    client
-        .publish("minority", "with quorum", QoS::AtLeastOnce, false, None)
-        .await
-        .unwrap();
-    cluster.nodes[1].kill();
-    cluster.nodes[2].kill();
-    within(PATIENCE, "readiness fails without quorum", || {
-        !cluster.nodes[0].http.is_ready()
-    });
-    shows_the_others_as_unreachable(&cluster.nodes[0]);
-    let refused = timeout(
-        PATIENCE,
-        client.publish("minority", "without quorum", QoS::AtLeastOnce, false, None),
-    )
-    .await;
-    assert!(
-        !matches!(refused, Ok(Ok(_))),
-        "acknowledged without a quorum"
-    );
-    // Whoever comes now is not let in, or gets nothing acknowledged.
-    if let Ok(late) = Client::connect(cluster.nodes[0].options(ProtocolVersion::V5)).await {
-        let refused = timeout(
-            PATIENCE,
-            late.publish("minority", "late", QoS::AtLeastOnce, false, None),
-        )
-        .await;
-        assert!(
-            !matches!(refused, Ok(Ok(_))),
-            "acknowledged without a quorum"
-        );
-    }
-
-    cluster.start();
-    let client = cluster.nodes[0].client(ProtocolVersion::V5).await;
-    client
-        .publish("minority", "healed", QoS::AtLeastOnce, false, None)
-        .await
-        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -203,7 +106,12 @@ async fn an_abandoned_connect_leaves_no_will() {
 }
 
 /// Without a quorum, the recorded state of the dead nodes stays `up`.
-fn shows_the_others_as_unreachable(node: &Node) {
+#[test]
+fn a_node_without_a_quorum_shows_the_others_as_unreachable() {
+    let mut cluster = Cluster::new(&[]).started();
+    cluster.nodes[1..].iter_mut().for_each(Node::kill);
+    let node = &cluster.nodes[0];
+    within(PATIENCE, "readiness fails", || !node.http.is_ready());
     let expected = [
         "magpie_members_unreachable 2",
         "magpie_members{state=\"up\"} 3",
