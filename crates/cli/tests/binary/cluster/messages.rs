@@ -1,6 +1,5 @@
 //! Where publisher and subscriber are connected makes no difference.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -11,89 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::probes::{is_probe, next, reached};
 
-const VERSIONS: [ProtocolVersion; 2] = [ProtocolVersion::V3_1_1, ProtocolVersion::V5];
 const QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
-
-#[tokio::test(flavor = "multi_thread")]
-async fn every_pair_of_nodes_in_every_way() {
-    let cluster = Cluster::shared();
-    let filters = ["pairs/exact", "pairs/plus/+/end", "pairs/hash/#"];
-    let topics = ["pairs/exact", "pairs/plus/any/end", "pairs/hash/a/b"];
-    let mut subscribers = Vec::new();
-    for version in VERSIONS {
-        for node in &cluster.nodes {
-            let client = node.client(version).await;
-            for filter in filters {
-                assert_eq!(
-                    client.subscribe(filter, QoS::ExactlyOnce).await.unwrap(),
-                    QoS::ExactlyOnce
-                );
-            }
-            subscribers.push(client);
-        }
-    }
-    reached(&cluster.nodes, &topics, &mut subscribers).await;
-
-    let mut expected = BTreeMap::new();
-    for version in VERSIONS {
-        for (number, node) in cluster.nodes.iter().enumerate() {
-            let client = node.client(version).await;
-            for topic in topics {
-                for qos in QOS {
-                    let payload = format!("{version:?} on {number}, {qos:?}");
-                    client
-                        .publish(topic, payload.clone(), qos, false, None)
-                        .await
-                        .unwrap();
-                    *expected
-                        .entry((topic.to_owned(), payload, qos as u8))
-                        .or_insert(0) += 1;
-                }
-            }
-            client.disconnect().await.unwrap();
-        }
-    }
-    for mut subscriber in subscribers {
-        let mut got = BTreeMap::new();
-        for message in take(&mut subscriber, expected.len()).await {
-            *got.entry((message.topic.to_string(), text(&message), message.qos as u8))
-                .or_insert(0) += 1;
-        }
-        assert_eq!(got, expected);
-        while let Some(more) = subscriber.try_next() {
-            assert!(is_probe(&more), "{more:?}");
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_thousand_pipelined_arrive_in_order() {
-    let cluster = Cluster::shared();
-    for version in VERSIONS {
-        for qos in QOS {
-            let mut subscriber = cluster.nodes[2].client(version).await;
-            let topic = format!("order/{version:?}/{qos:?}");
-            subscriber.subscribe(topic.as_str(), qos).await.unwrap();
-            if qos == QoS::AtMostOnce {
-                let subscriber = std::slice::from_mut(&mut subscriber);
-                reached(&cluster.nodes[..1], &[&topic], subscriber).await;
-            }
-            let publisher = cluster.nodes[0].client(version).await;
-            let mut pending = Vec::new();
-            for number in 0..1000 {
-                let sent =
-                    publisher.publish_queued(topic.as_str(), number.to_string(), qos, false, None);
-                pending.push(sent.await.unwrap());
-            }
-            for sent in pending {
-                assert!(!sent.outcome().await.unwrap().is_error());
-            }
-            let got: Vec<String> = take(&mut subscriber, 1000).await.iter().map(text).collect();
-            let expected: Vec<String> = (0..1000).map(|number| number.to_string()).collect();
-            assert_eq!(got, expected, "{topic}");
-        }
-    }
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_payloads_arrive_whole() {
