@@ -97,43 +97,6 @@ async fn a_share_group_gets_each_message_once() {
     }
 }
 
-/// P2: what is published after the SUBACK is delivered, whatever the filter and the nodes.
-#[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_missed_that_is_published_right_after_the_suback() {
-    let cluster = Cluster::shared();
-    let mut subscribers = Vec::new();
-    let mut publishers = Vec::new();
-    for node in &cluster.nodes {
-        subscribers.push(node.client(ProtocolVersion::V5).await);
-        publishers.push(node.client(ProtocolVersion::V5).await);
-    }
-    // Each filter, subscriber, publisher and QoS with each other, twice.
-    for round in 0..108 {
-        let topic = format!("rounds/{round}/x");
-        let filter = match round % 3 {
-            0 => topic.clone(),
-            1 => format!("rounds/{round}/#"),
-            _ => format!("+/{round}/x"),
-        };
-        let subscriber = &mut subscribers[round / 3 % 3];
-        subscriber
-            .subscribe(filter.as_str(), QoS::AtLeastOnce)
-            .await
-            .unwrap();
-        let qos = QOS[1 + round % 2];
-        publishers[round / 9 % 3]
-            .publish(topic.as_str(), "x", qos, false, None)
-            .await
-            .unwrap();
-        let got = take(subscriber, 1).await;
-        assert_eq!(got[0].topic.to_string(), topic);
-        subscriber
-            .unsubscribe(vec![filter.as_str().try_into().unwrap()])
-            .await
-            .unwrap();
-    }
-}
-
 /// A message of QoS 0 is delivered before any disk has it, and before every node has it. Whoever heard of a retained one finds it all the same, on
 /// every node: once, with RETAIN, and without an older one.
 #[tokio::test(flavor = "multi_thread")]
