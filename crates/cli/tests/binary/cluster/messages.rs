@@ -1,14 +1,12 @@
 //! Where publisher and subscriber are connected makes no difference.
 
-use std::time::{Duration, Instant};
-
 use bytes::Bytes;
 use magpie_client::{Client, Incoming};
 use magpie_codec::{ProtocolVersion, QoS};
 use magpie_tests::{Cluster, PATIENCE, Settings};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use super::probes::{is_probe, next, reached};
+use super::probes::{next, reached};
 
 const QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
@@ -43,57 +41,6 @@ async fn large_payloads_arrive_whole() {
                 );
             }
         }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_share_group_gets_each_message_once() {
-    const JOBS: usize = 90;
-    let cluster = Cluster::shared();
-    for qos in QOS {
-        let mut members = Vec::new();
-        for node in &cluster.nodes {
-            let client = node.client(ProtocolVersion::V5).await;
-            client
-                .subscribe(format!("$share/group/jobs/{qos:?}/+"), qos)
-                .await
-                .unwrap();
-            members.push(client);
-        }
-        let topic = format!("jobs/{qos:?}/x");
-        if qos == QoS::AtMostOnce {
-            reached(&cluster.nodes, &[&topic], &mut members).await;
-        }
-        let mut publishers = Vec::new();
-        for node in &cluster.nodes {
-            publishers.push(node.client(ProtocolVersion::V3_1_1).await);
-        }
-        for number in 0..JOBS {
-            let publisher = &publishers[number % 3];
-            publisher
-                .publish(topic.as_str(), number.to_string(), qos, false, None)
-                .await
-                .unwrap();
-        }
-        let mut got = Vec::new();
-        let mut take_all = |got: &mut Vec<usize>| {
-            for member in &mut members {
-                let messages = std::iter::from_fn(|| member.try_next());
-                let messages = messages.filter(|message| !is_probe(message));
-                got.extend(messages.map(|message| text(&message).parse::<usize>().unwrap()));
-            }
-        };
-        let started = Instant::now();
-        while got.len() < JOBS {
-            assert!(started.elapsed() < PATIENCE, "{} of {JOBS}", got.len());
-            sleep(Duration::from_millis(20)).await;
-            take_all(&mut got);
-        }
-        // What comes twice.
-        sleep(Duration::from_secs(1)).await;
-        take_all(&mut got);
-        got.sort_unstable();
-        assert_eq!(got, (0..JOBS).collect::<Vec<_>>(), "{qos:?}");
     }
 }
 

@@ -36,7 +36,7 @@ async fn hear(publisher: &Client, topic: &str, probe: &str, subscriber: &mut Cli
     }
 }
 
-pub(super) fn is_probe(message: &Incoming) -> bool {
+fn is_probe(message: &Incoming) -> bool {
     message.payload.starts_with(PROBE.as_bytes())
 }
 
