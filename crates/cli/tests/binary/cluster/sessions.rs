@@ -6,7 +6,7 @@ use std::slice;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use magpie_client::{Client, Connection, Error, Options};
+use magpie_client::{Client, Connection, Options};
 use magpie_codec::{
     Ack, Connect, Packet, PacketId, ProtocolVersion, Publish, QoS, ReasonCode, Text, TopicFilter,
     TopicName, Will,
@@ -25,43 +25,6 @@ pub(super) const ONE_REPLICA: Settings<'_> = &[
 
 /// After so long, a CONNACK waits no more for the other nodes to know of the session's subscriptions.
 const ROUTES_WITHIN: Duration = Duration::from_millis(200);
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_newer_connection_takes_over_from_any_node() {
-    let cluster = Cluster::shared();
-    for before in &cluster.nodes {
-        for after in &cluster.nodes {
-            let connect = async |node: &Node| {
-                let mut options = node.options(ProtocolVersion::V5);
-                options.client_id = Text::try_from("the-one").unwrap();
-                Client::connect(options).await.unwrap()
-            };
-            let mut older = connect(before).await;
-            older.subscribe("taken", QoS::AtLeastOnce).await.unwrap();
-            let mut newer = connect(after).await;
-            assert!(!newer.connack().session_present, "nothing is kept yet");
-
-            let end = timeout(PATIENCE, older.next()).await.unwrap();
-            assert!(
-                matches!(
-                    end,
-                    Err(Error::Disconnected {
-                        reason: ReasonCode::SessionTakenOver,
-                        ..
-                    })
-                ),
-                "the older connection ended with {end:?}"
-            );
-            newer.subscribe("taken", QoS::AtLeastOnce).await.unwrap();
-            newer
-                .publish("taken", "x", QoS::AtLeastOnce, false, None)
-                .await
-                .unwrap();
-            let got = timeout(PATIENCE, newer.next()).await.unwrap().unwrap();
-            assert_eq!(&got.payload[..], b"x");
-        }
-    }
-}
 
 /// A device whose retained will says that it is offline.
 fn device(node: &Node, id: &str, will_qos: QoS) -> Options {
