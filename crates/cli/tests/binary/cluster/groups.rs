@@ -1,6 +1,5 @@
-//! Group memberships on three nodes: what a user's devices receive and may do, also when changes race with them and a node is killed.
+//! Group memberships: what a user's devices receive and may do. The simulation has the races with connects and with faults.
 
-mod churn;
 mod cost;
 mod order;
 
