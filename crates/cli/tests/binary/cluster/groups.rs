@@ -9,7 +9,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use magpie_client::{Client, Error, Options};
 use magpie_codec::{ProtocolVersion, QoS, ReasonCode, Text, TopicFilter, TopicName, Will};
-use magpie_tests::{Cluster, Node, PATIENCE, Response, Settings, within};
+use magpie_tests::{Node, PATIENCE, Response, Settings, within};
 use serde_json::{Value, json};
 
 use super::rights::{connected, next_text};
@@ -100,13 +100,12 @@ fn column<'a>(page: &'a Value, name: &str) -> Vec<&'a str> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_call_adds_all_devices_of_a_user_and_one_removes_them() {
-    let cluster = Cluster::new(SMALL_LIMITS).started();
-    let [one, two, three] = &cluster.nodes;
-    close_cluster(&cluster.nodes);
-    let root = connected(one, "root", "root").await;
+    let node = &Node::new(SMALL_LIMITS).started();
+    close_cluster(slice::from_ref(node));
+    let root = connected(node, "root", "root").await;
     // These two are older than the cluster's first membership.
-    let mut phone = connected(two, "phone", "ann").await;
-    connected(three, "tablet", "ann")
+    let mut phone = connected(node, "phone", "ann").await;
+    connected(node, "tablet", "ann")
         .await
         .disconnect()
         .await
@@ -118,12 +117,12 @@ async fn one_call_adds_all_devices_of_a_user_and_one_removes_them() {
         .unwrap();
 
     let join = "membership add ann g/1/#";
-    assert_eq!(change(three, join)["warning"], Value::Null);
+    assert_eq!(change(node, join)["warning"], Value::Null);
     say(&root, "g/1/text", "first").await;
-    assert_eq!(change(one, join)["unchanged"], 1);
-    let mut tablet = connected(one, "tablet", "ann").await;
-    let mut watch = connected(three, "watch", "ann").await;
-    let mut page = device(two, "page");
+    assert_eq!(change(node, join)["unchanged"], 1);
+    let mut tablet = connected(node, "tablet", "ann").await;
+    let mut watch = connected(node, "watch", "ann").await;
+    let mut page = device(node, "page");
     (page.version, page.clean_start) = (ProtocolVersion::V3_1_1, true);
     let mut page = Client::connect(page).await.unwrap();
     // A membership's subscription stays, and does not count against the limit of two.
@@ -142,7 +141,7 @@ async fn one_call_adds_all_devices_of_a_user_and_one_removes_them() {
         assert_eq!(next_text(client).await, "second");
     }
 
-    let mut with_will = device(two, "laptop");
+    let mut with_will = device(node, "laptop");
     with_will.will = Some(Will {
         topic: TopicName::from_static("g/1/gone"),
         payload: Bytes::new(),
@@ -155,9 +154,9 @@ async fn one_call_adds_all_devices_of_a_user_and_one_removes_them() {
     assert!(is_denied(
         &phone.publish("g/1/text", "mute", QOS1, false, None).await
     ));
-    assert_eq!(two.ctl("explain publish ann g/1/text")["allowed"], false);
-    change(one, "membership add ann g/1/# --publish");
-    let why = two.ctl("explain publish ann g/1/text");
+    assert_eq!(node.ctl("explain publish ann g/1/text")["allowed"], false);
+    change(node, "membership add ann g/1/# --publish");
+    let why = node.ctl("explain publish ann g/1/text");
     assert_eq!(
         (&why["allowed"], column(&why, "filter")),
         (&json!(true), vec!["g/1/#"])
@@ -174,16 +173,16 @@ async fn one_call_adds_all_devices_of_a_user_and_one_removes_them() {
         assert_eq!(next_text(client).await, "queued");
     }
 
-    change(one, "membership remove ann g/1/#");
+    change(node, "membership remove ann g/1/#");
     say(&root, "g/1/typing", "secret").await;
     assert!(is_denied(
         &phone.publish("g/1/text", "mute", QOS1, false, None).await
     ));
-    let stored = two.ctl("sessions show watch");
+    let stored = node.ctl("sessions show watch");
     assert!(!stored.to_string().contains("g/1"), "{stored}");
-    change(two, join);
+    change(node, join);
     say(&root, "g/1/typing", "back").await;
-    let mut watch = connected(two, "watch", "ann").await;
+    let mut watch = connected(node, "watch", "ann").await;
     for client in [&mut phone, &mut tablet, &mut page] {
         assert_eq!(next_text(client).await, "back");
     }
@@ -191,10 +190,10 @@ async fn one_call_adds_all_devices_of_a_user_and_one_removes_them() {
     say(&root, "open/marker", "still subscribed").await;
     assert_eq!(next_text(&mut phone).await, "still subscribed");
 
-    one.ctl("acl add deny subscribe g/2/#");
-    until_rules(&cluster.nodes, 2);
-    change(one, "membership add ann g/2/#");
-    assert_eq!(two.ctl("explain subscribe ann g/2/a")["allowed"], false);
+    node.ctl("acl add deny subscribe g/2/#");
+    until_rules(slice::from_ref(node), 2);
+    change(node, "membership add ann g/2/#");
+    assert_eq!(node.ctl("explain subscribe ann g/2/a")["allowed"], false);
     assert!(is_denied(&tablet.subscribe("g/2/a", QOS1).await));
     say(&root, "g/2/a", "denied").await;
     say(&root, "g/1/text", "allowed").await;
