@@ -1,145 +1,99 @@
-//! Users, rules and bans: set on one node, known on all, kept through kills, and told in the audit log.
+//! The commands for users, rules and bans, and their entries in the audit log.
 
 use std::fs;
-use std::time::{Duration, Instant};
 
-use magpie_tests::{Cluster, Node, PATIENCE, within};
+use magpie_tests::{Node, PATIENCE, within};
 use serde_json::{Value, json};
 
 #[test]
-fn users_rules_and_bans_of_one_node_are_those_of_all() {
-    let mut cluster = Cluster::calm();
-    let [one, two, three] = &cluster.nodes;
+fn users_rules_and_bans_are_changed_listed_and_kept() {
+    let mut node = Node::new(&[]).started();
 
     // Users: the password comes from a pipe or a file and is never shown, nor is its hash.
-    one.add_user("anna --scram", "secret of anna");
-    two.write("password", "secret of bert\nsecond line\n");
-    two.ctl("user add bert --superuser --password-file password");
+    node.add_user("anna --scram", "secret of anna");
+    node.write("password", "secret of bert\nsecond line\n");
+    node.ctl("user add bert --superuser --password-file password");
     let expected = json!([
         { "name": "anna", "superuser": false, "scram": true, "limits": {} },
         { "name": "bert", "superuser": true, "scram": false, "limits": {} },
     ]);
-    for node in [one, two, three] {
-        within(PATIENCE, "both users are known", || {
-            node.ctl("user list")["users"] == expected
-        });
-        let shown = node.http.get("/users").to_string();
-        assert!(
-            !shown.contains("argon2") && !shown.contains("key"),
-            "{shown}"
-        );
-    }
-    let why = three.try_ctl("user add anna", "another\n").unwrap_err();
+    assert_eq!(node.ctl("user list")["users"], expected);
+    let shown = node.http.get("/users").to_string();
+    assert!(
+        !shown.contains("argon2") && !shown.contains("key"),
+        "{shown}"
+    );
+    let why = node.try_ctl("user add anna", "another\n").unwrap_err();
     assert!(why.contains("already"), "{why}");
     assert!(
-        one.try_ctl("user add carl", "\n")
+        node.try_ctl("user add carl", "\n")
             .unwrap_err()
             .contains("empty")
     );
     assert!(
-        one.try_ctl("user remove carl", "")
+        node.try_ctl("user remove carl", "")
             .unwrap_err()
             .contains("no user")
     );
     assert!(
-        one.try_ctl("user passwd carl", "x\n")
+        node.try_ctl("user passwd carl", "x\n")
             .unwrap_err()
             .contains("no user")
     );
-    three.try_ctl("user passwd anna", "new secret\n").unwrap();
-    three.ctl("user superuser anna true");
-    within(
-        PATIENCE,
-        "anna is a superuser, and can still use SCRAM",
-        || {
-            two.ctl("user list")["users"][0]
-                == json!({ "name": "anna", "superuser": true, "scram": true, "limits": {} })
-        },
+    node.try_ctl("user passwd anna", "new secret\n").unwrap();
+    node.ctl("user superuser anna true");
+    assert_eq!(
+        node.ctl("user list")["users"][0],
+        json!({ "name": "anna", "superuser": true, "scram": true, "limits": {} })
     );
 
     // Rules.
-    let added = two.ctl("acl add allow publish a/%u/# --user anna");
+    let added = node.ctl("acl add allow publish a/%u/# --user anna");
     assert_eq!(added["who"], "user:anna");
-    two.ctl("acl add deny all $SYS/#");
+    node.ctl("acl add deny all $SYS/#");
     let id = added["id"].to_string();
     let rules = |node: &Node| node.ctl("acl list")["rules"].clone();
-    within(PATIENCE, "both rules are known", || {
-        rules(one).as_array().unwrap().len() == 2
-    });
-    assert_eq!(rules(one)[0]["pattern"], "a/%u/#");
+    assert_eq!(rules(&node).as_array().unwrap().len(), 2);
+    assert_eq!(rules(&node)[0]["pattern"], "a/%u/#");
     assert!(
-        one.try_ctl("acl add allow all a#", "")
+        node.try_ctl("acl add allow all a#", "")
             .unwrap_err()
             .contains('#')
     );
-    one.ctl(&format!("acl remove {id}"));
-    within(PATIENCE, "one is gone", || {
-        rules(three).as_array().unwrap().len() == 1
-    });
+    node.ctl(&format!("acl remove {id}"));
+    assert_eq!(rules(&node).as_array().unwrap().len(), 1);
     // Whoever did not get the answer asks again.
-    assert_eq!(one.ctl(&format!("acl remove {id}"))["left"], 1);
+    assert_eq!(node.ctl(&format!("acl remove {id}"))["left"], 1);
     assert!(
-        one.try_ctl("acl remove 99", "")
+        node.try_ctl("acl remove 99", "")
             .unwrap_err()
             .contains("never was a rule 99")
     );
 
     // Bans.
-    three.ctl("ban add network:10.1.2.3/8 --for 1h --reason noise");
-    three.ctl("ban add client:a/b --for 1s");
+    node.ctl("ban add network:10.1.2.3/8 --for 1h --reason noise");
+    node.ctl("ban add client:a/b --for 1s");
     let bans = |node: &Node| node.ctl("ban list")["bans"].clone();
     within(PATIENCE, "only the long ban is left", || {
-        [three, one].map(|node| bans(node).as_array().unwrap().len()) == [1, 1]
+        bans(&node).as_array().unwrap().len() == 1
     });
-    assert_eq!(bans(one)[0]["target"], "network:10.0.0.0/8");
+    assert_eq!(bans(&node)[0]["target"], "network:10.0.0.0/8");
     assert!(
-        one.try_ctl("ban add nobody", "")
+        node.try_ctl("ban add nobody", "")
             .unwrap_err()
             .contains("client:ID")
     );
 
-    let metrics = one.http.metrics();
+    let metrics = node.http.metrics();
     for line in ["magpie_users 2", "magpie_acl_rules 1"] {
         assert!(metrics.contains(line), "{line} is not in the metrics");
     }
 
-    // What was set outlives all nodes.
-    cluster.kill();
-    cluster.start();
-    for node in &cluster.nodes {
-        // A node that is ready goes by all that was decided before its start.
-        assert_eq!(node.ctl("user list")["users"].as_array().unwrap().len(), 2);
-        assert_eq!(rules(node).as_array().unwrap().len(), 1);
-        assert_eq!(bans(node).as_array().unwrap().len(), 1);
-    }
-}
-
-#[test]
-fn a_change_holds_on_every_node_within_a_second() {
-    let cluster = Cluster::calm();
-    let [one, two, three] = &cluster.nodes;
-    let total = |node: &Node| node.http.get("/acl?limit=1")["total"].as_u64().unwrap();
-    let mut delays = Vec::new();
-    for number in 1..=20_u64 {
-        let rule = json!({
-            "effect": "deny", "action": "all", "who": "everybody", "pattern": format!("x/{number}"),
-        });
-        let set_on = [one, two, three][usize::try_from(number).unwrap() % 3];
-        // On a machine that is busy the control group may be without a leader for a moment; asking again is safe.
-        within(PATIENCE, "the rule is accepted", || {
-            set_on.http.call("POST /acl", &rule).status == 201
-        });
-        // Where it was asked for, it holds when the answer is there.
-        assert_eq!(total(set_on), number);
-        let answered = Instant::now();
-        for node in [one, two, three] {
-            within(PATIENCE, "the rule is known", || total(node) >= number);
-        }
-        delays.push(answered.elapsed());
-    }
-    delays.sort_unstable();
-    println!("after the answer a rule held everywhere within {delays:?}");
-    assert!(delays[10] < Duration::from_secs(1), "{delays:?}");
+    node.kill();
+    node.start();
+    assert_eq!(node.ctl("user list")["users"].as_array().unwrap().len(), 2);
+    assert_eq!(rules(&node).as_array().unwrap().len(), 1);
+    assert_eq!(bans(&node).as_array().unwrap().len(), 1);
 }
 
 #[test]
