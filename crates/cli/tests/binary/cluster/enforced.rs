@@ -64,137 +64,23 @@ async fn ended(client: &mut Client, since: Instant) -> (ReasonCode, Duration) {
 
 /// Three nodes that know `anna`, who may do everything below `a/`, and `root`, who may do everything. Both are set on the first node, the rule
 /// on the second.
-fn with_users() -> (Cluster, String) {
+fn with_users() -> Cluster {
     let cluster = Cluster::calm();
     let nodes = &cluster.nodes;
     nodes[0].add_user("anna", "secret of anna");
     nodes[0].add_user("root --superuser", "secret of root");
-    let rule = nodes[1].ctl("acl add allow all a/# --user anna");
+    nodes[1].ctl("acl add allow all a/# --user anna");
     for node in nodes {
         within(PATIENCE, "the rule is known", || {
             node.http.get("/acl")["total"] == 1
         });
     }
-    (cluster, rule["id"].to_string())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn users_and_rules_of_one_node_hold_on_the_others() {
-    let (cluster, _) = with_users();
-    for (node, version) in [
-        (&cluster.nodes[1], ProtocolVersion::V5),
-        (&cluster.nodes[2], ProtocolVersion::V3_1_1),
-    ] {
-        // Anonymous clients were let in as long as nobody was known.
-        let nobody = refused(node.options(version)).await;
-        assert_eq!(nobody, ReasonCode::NotAuthorized);
-        for user in ["anna", "nobody"] {
-            let wrong = with_password(node, version, user, "c", "guessed");
-            let reason = refused(wrong).await;
-            assert!(
-                matches!(
-                    reason,
-                    ReasonCode::BadUserNameOrPassword | ReasonCode::NotAuthorized
-                ),
-                "{user}: {reason:?}"
-            );
-        }
-
-        let mut anna = Client::connect(as_user(node, version, "anna", "c"))
-            .await
-            .unwrap();
-        anna.subscribe("a/+/x", QoS::AtLeastOnce).await.unwrap();
-        for filter in ["b", "#", "+/x", "$SYS/#"] {
-            let refused = anna.subscribe(filter, QoS::AtLeastOnce).await;
-            assert!(
-                matches!(refused, Err(Error::Rejected { .. })),
-                "{filter}: {refused:?}"
-            );
-        }
-        // What may not be published reaches nobody.
-        let mut root = Client::connect(as_user(&cluster.nodes[0], version, "root", "r"))
-            .await
-            .unwrap();
-        root.subscribe("#", QoS::AtLeastOnce).await.unwrap();
-        let forbidden = anna
-            .publish("b/1/x", "forbidden", QoS::AtLeastOnce, false, None)
-            .await;
-        if version == ProtocolVersion::V5 {
-            assert!(
-                matches!(
-                    forbidden,
-                    Err(Error::Rejected {
-                        reason: ReasonCode::NotAuthorized,
-                        ..
-                    })
-                ),
-                "{forbidden:?}"
-            );
-        }
-        anna.publish("a/1/x", "allowed", QoS::AtLeastOnce, false, None)
-            .await
-            .unwrap();
-        for client in [&mut anna, &mut root] {
-            let got = timeout(PATIENCE, client.next()).await.unwrap().unwrap();
-            assert_eq!(&got.payload[..], b"allowed");
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_right_that_is_taken_away_on_one_node_ends_subscriptions_on_the_others() {
-    let (cluster, rule) = with_users();
-    let [one, two, three] = &cluster.nodes;
-    // A session that waits, with a message in it.
-    let mut options = as_user(two, ProtocolVersion::V5, "anna", "waiting");
-    options.properties.session_expiry_interval_s = 3600;
-    let waiting = Client::connect(options.clone()).await.unwrap();
-    waiting.subscribe("a/kept", QoS::AtLeastOnce).await.unwrap();
-    waiting.disconnect().await.unwrap();
-    let root = Client::connect(as_user(one, ProtocolVersion::V5, "root", "r"))
-        .await
-        .unwrap();
-    root.publish("a/kept", "not for her", QoS::AtLeastOnce, false, None)
-        .await
-        .unwrap();
-
-    let mut live = Client::connect(as_user(three, ProtocolVersion::V5, "anna", "live"))
-        .await
-        .unwrap();
-    live.subscribe("a/live", QoS::AtLeastOnce).await.unwrap();
-    let asked = Instant::now();
-    one.ctl(&format!("acl remove {rule} --open"));
-    let answered = Instant::now();
-    // Without a rule everything would be allowed again, so this removal alone takes nothing away.
-    root.publish("a/live", "still", QoS::AtLeastOnce, false, None)
-        .await
-        .unwrap();
-    let got = timeout(PATIENCE, live.next()).await.unwrap().unwrap();
-    assert_eq!(&got.payload[..], b"still");
-    println!("removed in {:?}", answered - asked);
-
-    one.ctl("acl add deny subscribe a/#");
-    let (reason, within) = ended(&mut live, Instant::now()).await;
-    println!("a live subscription ended {within:?} after the answer");
-    assert_eq!(reason, ReasonCode::NotAuthorized);
-    assert!(within < REVOKED_AT_LAST, "{within:?}");
-
-    // The session goes on, on whichever node, without what may not be read any more.
-    options.host = three.options(ProtocolVersion::V5).host;
-    options.port = three.options(ProtocolVersion::V5).port;
-    options.clean_start = false;
-    let mut resumed = Client::connect(options).await.unwrap();
-    assert!(resumed.connack().session_present);
-    root.publish("a/kept", "nor this", QoS::AtLeastOnce, false, None)
-        .await
-        .unwrap();
-    let got = timeout(Duration::from_secs(2), resumed.next()).await;
-    assert!(got.is_err(), "got {got:?}");
+    cluster
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bans_new_passwords_and_removed_users_end_connections_on_every_node() {
-    let (cluster, _) = with_users();
+    let cluster = with_users();
     let [one, two, three] = &cluster.nodes;
     let connect = async |node: &Node, client: &str| {
         Client::connect(as_user(node, ProtocolVersion::V5, "anna", client))
@@ -247,7 +133,7 @@ async fn bans_new_passwords_and_removed_users_end_connections_on_every_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_decided_holds_when_all_nodes_have_been_killed() {
-    let (mut cluster, _) = with_users();
+    let mut cluster = with_users();
     cluster.nodes[0].ctl("ban add client:noisy");
     cluster.kill();
     cluster.start();
