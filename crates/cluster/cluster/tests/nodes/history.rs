@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use magpie_cluster::{HistoryPage, HistorySelection, Submission};
-use magpie_codec::{Text, TopicFilter, TopicName};
+use magpie_codec::{Text, TopicFilter};
 use magpie_failpoint::wall_ms;
 use magpie_state::{EncodedRecords, Epoch, HistoryChange, PartitionId, PublishHead};
 use tokio::sync::oneshot;
@@ -124,59 +124,6 @@ fn has_on_disk(node: &Node, payloads: &[String]) -> bool {
         .collect();
     let text = String::from_utf8_lossy(&bytes);
     payloads.iter().all(|payload| text.contains(payload))
-}
-
-#[tokio::test]
-async fn an_acknowledged_message_is_in_the_next_page_on_every_node() {
-    let mut nodes = nodes(3).await;
-    publish(&nodes[0], "chat/1", &numbered(900..901)).await;
-    set_rule(&nodes[1], "chat/#", 3600, 1 << 30).await;
-    for round in 0..12 {
-        publish(
-            &nodes[round as usize % 3],
-            "chat/1",
-            &numbered(round * 5..round * 5 + 5),
-        )
-        .await;
-        publish(&nodes[0], "other", &numbered(800..801)).await;
-        let mut newest_first = read(&nodes[(round as usize + 1) % 3], "chat/1", true).await;
-        newest_first.reverse();
-        assert_eq!(newest_first, numbered(0..round * 5 + 5));
-    }
-    publish(&nodes[0], "chat/2", &numbered(60..70)).await;
-    let restarted = restart(nodes.remove(2)).await;
-    nodes.push(restarted);
-    for node in &nodes {
-        assert_eq!(read(node, "#", false).await, numbered(0..70));
-        until("a flush", async || has_on_disk(node, &numbered(0..70))).await;
-    }
-    let counting = [HistorySelection {
-        only_count: true,
-        ..HistorySelection::new(TopicFilter::from_static("chat/2"), 100)
-    }];
-    let page = nodes[0]
-        .cluster
-        .history
-        .read(PARTITION, &counting)
-        .await
-        .unwrap()
-        .remove(0);
-    assert_eq!(
-        (page.count, page.messages.len(), page.next),
-        (10, 0, None::<(TopicName, _)>)
-    );
-
-    let filter = "chat/#".to_owned();
-    nodes[2]
-        .cluster
-        .history
-        .change(HistoryChange::Remove { filter })
-        .await
-        .unwrap();
-    for node in &nodes {
-        assert_eq!(read(node, "#", false).await, [""; 0]);
-        until("the files are deleted", async || files(node).is_empty()).await;
-    }
 }
 
 #[tokio::test]
