@@ -6,6 +6,7 @@ use magpie_state::partition_of;
 use magpie_tests::{Cluster, Node, PATIENCE, Settings, until, within};
 
 const HASTY: Settings<'_> = &[
+    ("partitions", "3"),
     ("cluster.log_retain", "1500ms"),
     ("cluster.message_hold_age", "1s"),
     ("cluster.outbox_bytes_max", "64KiB"),
@@ -13,8 +14,8 @@ const HASTY: Settings<'_> = &[
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_loss_that_the_outbox_has_no_room_for_is_counted_as_untold() {
-    let cluster = Cluster::calm_with(HASTY);
-    let mut options = cluster.nodes[0].options(ProtocolVersion::V5);
+    let node = Node::new(HASTY).started();
+    let mut options = node.options(ProtocolVersion::V5);
     options.client_id = Text::from_static("phone");
     options.clean_start = false;
     options.properties.session_expiry_interval_s = 600;
@@ -22,7 +23,7 @@ async fn a_loss_that_the_outbox_has_no_room_for_is_counted_as_untold() {
     phone.subscribe("inbox/#", QoS::AtLeastOnce).await.unwrap();
     phone.disconnect().await.unwrap();
 
-    let writer = cluster.nodes[0].client(ProtocolVersion::V5).await;
+    let writer = node.client(ProtocolVersion::V5).await;
     let long = format!("inbox/{}", "x".repeat(20_000));
     for (topic, expected) in [("inbox/short", [1, 0]), (long.as_str(), [2, 1])] {
         let published = writer.publish(topic, "", QoS::AtLeastOnce, false, None);
@@ -32,7 +33,7 @@ async fn a_loss_that_the_outbox_has_no_room_for_is_counted_as_untold() {
             "magpie_messages_lost_untold_total",
         ];
         within(PATIENCE, &format!("the counters are {expected:?}"), || {
-            counters.map(|it| cluster.total(it)) == expected
+            counters.map(|it| node.http.metric(it).unwrap_or(0)) == expected
         });
     }
 }
