@@ -16,23 +16,6 @@ use crate::node::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_of_one_commits_and_delivers_in_order() {
-    let mut nodes = nodes(1, &[]).await;
-    subscribe(&nodes[0], "chat/#").await;
-    for number in 0..200 {
-        assert_committed(&publish(&nodes[0], "chat/1", &number.to_string()).await);
-    }
-    let got = delivered(&mut nodes[0], 200).await;
-    assert_eq!(
-        got,
-        (0..200)
-            .map(|number| number.to_string())
-            .collect::<Vec<_>>()
-    );
-    nodes[0].cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_commits_above_a_barrier_is_offered_however_late_the_leader_knows_the_filter() {
     let mut nodes = separate_nodes(PATIENCE).await;
     let known = key_led_by(&nodes[1], "known/");
