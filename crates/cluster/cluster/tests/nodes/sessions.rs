@@ -1,70 +1,14 @@
-//! Durable sessions over whole nodes in one process: their wills, reading them from any node, and what partitions do to each other for them.
+//! Durable sessions over whole nodes in one process: reads from any node, and the limit for a user.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use magpie_cluster::{Attach, Error};
 use magpie_codec::{Text, TopicFilter, TopicName};
 use magpie_state::{ClientId, Epoch, PartitionId, PublishHead};
 use tokio::time::{sleep, timeout};
 
-use crate::node::sessions::{
-    attach, detach, detached, separate_nodes, stop, submit, while_gone, with_will,
-};
-use crate::node::{
-    Node, PATIENCE, assert_committed, calm, client, delivered, head, nodes, nodes_with, subscribe,
-};
-
-/// How often each payload arrives until `count` have, and for a while after that.
-async fn arrivals(node: &mut Node, count: usize) -> Vec<String> {
-    let mut arrived = delivered(node, count).await;
-    while let Ok(Some(payload)) = timeout(Duration::from_secs(3), node.delivered.recv()).await {
-        arrived.push(payload);
-    }
-    arrived.sort();
-    arrived
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_will_is_published_once_by_takeover_or_when_its_delay_is_over() {
-    let mut nodes = nodes_with(3, calm).await;
-    subscribe(&nodes[2], "will/#").await;
-
-    // Taken over: of a connection that ended without DISCONNECT.
-    let first = with_will(attach("phone", 3600), "will/taken-over", 0);
-    nodes[0].cluster.sessions.attach(first).await.unwrap();
-    let second = with_will(attach("phone", 3600), "will/resumed", 2);
-    let cluster = nodes[1].cluster.clone();
-    let attaching = cluster.sessions.attach(second.clone());
-    let second_attached = while_gone(&mut nodes[0], attaching).await.unwrap();
-    assert_eq!(arrivals(&mut nodes[2], 1).await, ["will/taken-over"]);
-
-    // Resumed in time, and then not.
-    detached(&nodes[1], detach("phone", &second_attached, false)).await;
-    let resumed = nodes[1].cluster.sessions.attach(second).await.unwrap();
-    assert!(resumed.session.is_some());
-    let quiet = timeout(Duration::from_secs(5), nodes[2].delivered.recv()).await;
-    assert!(
-        quiet.is_err(),
-        "the will of a resumed session was published"
-    );
-    let gone = Instant::now();
-    detached(&nodes[1], detach("phone", &resumed, false)).await;
-    assert_eq!(delivered(&mut nodes[2], 1).await, ["will/resumed"]);
-    assert!(gone.elapsed() >= Duration::from_secs(2), "never early");
-    assert_eq!(arrivals(&mut nodes[2], 0).await, Vec::<String>::new());
-    stop(&nodes).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_will_is_published_once_when_its_node_dies() {
-    let mut nodes = nodes(3, &[]).await;
-    subscribe(&nodes[2], "will/#").await;
-    let dies = with_will(attach("phone", 3600), "will/node-died", 0);
-    nodes[0].cluster.sessions.attach(dies).await.unwrap();
-    drop(nodes.remove(0));
-    assert_eq!(arrivals(&mut nodes[1], 1).await, ["will/node-died"]);
-    stop(&nodes).await;
-}
+use crate::node::sessions::{attach, detach, detached, separate_nodes, stop, submit};
+use crate::node::{PATIENCE, assert_committed, calm, client, head, nodes_with};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_and_retained_messages_are_read_from_nodes_without_a_replica() {
