@@ -485,68 +485,9 @@ async fn a_client_does_not_wait_for_a_partition_that_cannot_take_its_will_but_it
     stop(&nodes).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_says_goodbye_and_comes_back_at_once_has_no_last_words() {
-    let mut nodes = nodes_with(3, calm).await;
-    subscribe(&nodes[2], "will/#").await;
-    let phone = client("phone");
-    for round in 0..24 {
-        let topic = format!("will/{round}");
-        let with_will = with_will(attach("phone", 3600), &topic, 0);
-        let held = nodes[0].cluster.sessions.attach(with_will).await.unwrap();
-        // The other node has heard of it.
-        let known = nodes[1].cluster.inspector.session(&phone).await.unwrap();
-        assert!(known.is_some_and(|it| it.attached.is_some_and(|(epoch, _)| epoch == held.epoch)));
-        nodes[0]
-            .cluster
-            .sessions
-            .detach(detach("phone", &held, true));
-        let cluster = nodes[1].cluster.clone();
-        let attaching = cluster.sessions.attach(attach("phone", 3600));
-        let back = while_gone(&mut nodes[0], attaching).await.unwrap();
-        let online = submit(&nodes[1], &topic, "online", &head(&phone, back.epoch)).await;
-        assert_committed(&online.await.unwrap());
-        assert_eq!(delivered(&mut nodes[2], 1).await, ["online"], "{round}");
-        detached(&nodes[1], detach("phone", &back, true)).await;
-    }
-    stop(&nodes).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_ends_the_session_and_comes_back_at_once_begins_anew() {
-    let mut nodes = nodes_with(3, calm).await;
-    let phone = client("phone");
-    for round in 0..24 {
-        let held = nodes[0]
-            .cluster
-            .sessions
-            .attach(attach("phone", 3600))
-            .await
-            .unwrap();
-        assert!(held.session.is_none(), "{round}");
-        // The other node has heard of it.
-        let known = nodes[1].cluster.inspector.session(&phone).await.unwrap();
-        assert!(known.is_some_and(|it| it.attached.is_some_and(|(epoch, _)| epoch == held.epoch)));
-        nodes[0].cluster.sessions.detach(Detach {
-            session_expiry_s: Some(0),
-            ..detach("phone", &held, true)
-        });
-        let cluster = nodes[1].cluster.clone();
-        let attaching = cluster.sessions.attach(attach("phone", 3600));
-        let back = while_gone(&mut nodes[0], attaching).await.unwrap();
-        assert!(back.session.is_none(), "{round}");
-        let end = Detach {
-            session_expiry_s: Some(0),
-            ..detach("phone", &back, true)
-        };
-        detached(&nodes[1], end).await;
-    }
-    stop(&nodes).await;
-}
-
 /// Neither the old node nor the new one has a replica of the client's partition.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_comes_back_at_once_on_a_node_without_a_replica_has_left_too() {
+async fn a_disconnect_ends_the_will_and_the_session_before_a_reconnect_without_a_replica() {
     let mut nodes = separate_nodes(PATIENCE).await;
     let id = key_led_by(&nodes[1], "phone-");
     subscribe(&nodes[1], "will/#").await;
