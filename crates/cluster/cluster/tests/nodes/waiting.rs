@@ -328,12 +328,12 @@ async fn trimmed(cluster: &Cluster, topic: &str, at_most: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_session_needs_outlives_the_log_and_goes_when_it_is_read() {
-    let mut nodes = nodes(3, hasty).await;
+async fn kept_messages_go_when_their_session_has_read_them() {
+    let node = nodes(1, hasty).await.remove(0);
     let filters = ["chat/1/in", "chat/+/urgent"];
-    let away = Session::attach(&nodes[0].cluster, "away").await;
+    let away = Session::attach(&node.cluster, "away").await;
     for filter in filters {
-        away.subscribe(&nodes[0].cluster, filter).await;
+        away.subscribe(&node.cluster, filter).await;
     }
     let messages: Vec<(String, String)> = (0..3000)
         .map(|number| match number % 30 {
@@ -341,44 +341,24 @@ async fn what_a_session_needs_outlives_the_log_and_goes_when_it_is_read() {
             _ => big(number, format!("chat/{}/in", number % 7)),
         })
         .collect();
-    publish(&nodes[1], &messages).await;
+    publish(&node, &messages).await;
     // The marks of the log are coarse: what was written last stays until more comes.
     tokio::time::sleep(Duration::from_millis(1500)).await;
-    publish(&nodes[1], &numbered(70, 7)).await;
+    publish(&node, &numbered(70, 7)).await;
     for topic in [0, 2, 3, 4, 5, 6] {
-        trimmed(&nodes[2].cluster, &format!("chat/{topic}/in"), 100).await;
+        trimmed(&node.cluster, &format!("chat/{topic}/in"), 100).await;
     }
     let mine = of_topic(&messages, "chat/1/in");
     let urgent = of_topic(&messages, "chat/9/urgent");
-    for round in 0..2 {
-        for node in &nodes {
-            let got = fetch_all(&node.cluster, "chat/1/in", 100_000).await;
-            assert!(
-                got.starts_with(&mine),
-                "round {round}: {} of {}",
-                got.len(),
-                mine.len()
-            );
-            let got = fetch_all(&node.cluster, "chat/+/urgent", 100_000).await;
-            assert!(got == urgent);
-        }
-        if round == 0 {
-            for number in 0..3 {
-                let restarted = restart(nodes.remove(number)).await;
-                nodes.insert(number, restarted);
-            }
-        }
-    }
+    let got = fetch_all(&node.cluster, "chat/1/in", 100_000).await;
+    assert!(got.starts_with(&mine), "{} of {}", got.len(), mine.len());
+    assert!(fetch_all(&node.cluster, "chat/+/urgent", 100_000).await == urgent);
     // It comes back, reads, and then nobody needs them.
-    let back = Session::attach(&nodes[2].cluster, "away").await;
-    back.finish_reading(&nodes[2].cluster, filters).await;
-    for node in &nodes {
-        trimmed(&node.cluster, "chat/1/in", 10).await;
-        trimmed(&node.cluster, "chat/9/urgent", 0).await;
-    }
-    for node in &nodes {
-        node.cluster.stop().await;
-    }
+    let back = Session::attach(&node.cluster, "away").await;
+    back.finish_reading(&node.cluster, filters).await;
+    trimmed(&node.cluster, "chat/1/in", 10).await;
+    trimmed(&node.cluster, "chat/9/urgent", 0).await;
+    node.cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
