@@ -32,11 +32,11 @@ use magpie_delivery::sessions::outbox::OutboxProgress;
 use magpie_partitions::stream::Done;
 use magpie_partitions::{Error, Event, Exception, Partitions, proto};
 use magpie_rpc::Purpose;
-use magpie_state::control::{ControlCommand, Requirement};
+use magpie_state::control::ControlCommand;
 use magpie_state::{
     ClientId, DirectoryRecord, Epoch, FilterHash, MembershipChange, MembershipRequest,
     MembershipStart, PartitionId, Position, Record, TopicMembership, TopicMembershipRecord,
-    UserDigest, Version, partition_of, partitions_of,
+    UserDigest, partition_of, partitions_of,
 };
 use magpie_task::Backoff;
 use tokio::sync::{mpsc, watch};
@@ -123,8 +123,8 @@ impl TopicMemberships {
     /// connections of every node that is not down. The outcomes are in the order of the changes.
     ///
     /// # Errors
-    /// [`Error::TooNew`] below data format 4, or below 8 with a condition or data. After any other
-    /// error, including the timeout `within`, some changes may still take effect; retrying is safe.
+    /// After any error, including the timeout `within`, some changes may still take effect;
+    /// retrying is safe.
     pub fn change<'a>(
         &'a self,
         changes: &'a [MembershipRequest],
@@ -133,18 +133,6 @@ impl TopicMemberships {
         Box::pin(async move {
             if self.health.is_split_off() {
                 return Err(Error::NotProposed("a seed belongs to another cluster"));
-            }
-            let has_receipts = changes
-                .iter()
-                .any(|it| it.change.options.is_some_and(|it| it.receipts));
-            if has_receipts {
-                self.require_chats()?;
-            }
-            let needed = Requirement::MEMBERSHIP_TEXTS;
-            if changes.iter().any(MembershipRequest::is_extended)
-                && !self.control.allows(needed.version)
-            {
-                return Err(Error::TooNew(needed));
             }
             let changing = self.commit_changes(changes);
             let too_late = Error::Unknown("a node or a partition has not confirmed the change yet");
@@ -171,18 +159,7 @@ impl TopicMemberships {
             .clone()
     }
 
-    /// Checks that the data format has markers.
-    ///
-    /// # Errors
-    /// [`Error::TooNew`].
-    pub fn require_chats(&self) -> Result<(), Error> {
-        self.control
-            .allows(Requirement::CHATS.version)
-            .then_some(())
-            .ok_or(Error::TooNew(Requirement::CHATS))
-    }
-
-    /// Reads one membership linearizably. It needs data format 5.
+    /// Reads one membership linearizably.
     ///
     /// # Errors
     /// [`Error::NotProposed`] if the user's partition does not answer; [`Error::Stopping`].
@@ -206,9 +183,6 @@ impl TopicMemberships {
         epoch: Epoch,
     ) -> BoxFuture<'a, Result<Option<u64>, Error>> {
         Box::pin(async move {
-            if !self.control.allows(Version::MEMBERSHIP_DIRECTORY) {
-                return Ok(None);
-            }
             magpie_failpoint::case!("a connect registers its session");
             let record = DirectoryRecord::AddSessions {
                 user: UserDigest::of(user),
@@ -265,18 +239,14 @@ impl TopicMemberships {
             let partition = partition_of(&request.change.user, self.partitions.count());
             by_partition.entry(partition).or_default().push(at);
         }
-        let registers = self.control.allows(Version::MEMBERSHIP_DIRECTORY);
         let registered = by_partition.keys().map(|it| self.committed_index(*it));
         let registered = try_join_all(Vec::from_iter(registered)).await?;
         let based_on = by_partition
             .keys()
             .map(|it| self.partitions.read_index(*it));
         let based_on = try_join_all(Vec::from_iter(based_on));
-        let (based_on, since) =
-            try_join(based_on, self.start_positions(changes, registers)).await?;
-        let indexes = based_on
-            .into_iter()
-            .zip(registered.into_iter().map(|it| registers.then_some(it)));
+        let (based_on, since) = try_join(based_on, self.start_positions(changes)).await?;
+        let indexes = based_on.into_iter().zip(registered);
         let changing = by_partition
             .into_iter()
             .zip(indexes)
@@ -327,12 +297,11 @@ impl TopicMemberships {
         self.control.on_every_node(applied).await;
     }
 
-    /// The current end of each partition that a new membership can match. If it `registers`, it enters the users' partitions into those of
+    /// The current end of each partition that a new membership can match. It enters the users' partitions into those of
     /// their filters, and these commits are the ends.
     async fn start_positions(
         &self,
         changes: &[MembershipRequest],
-        registers: bool,
     ) -> Result<BTreeMap<PartitionId, Position>, Error> {
         let (count, mut matched) = (self.partitions.count(), BTreeMap::<_, Vec<_>>::new());
         let changes = changes.iter().map(|it| &it.change);
@@ -341,27 +310,18 @@ impl TopicMemberships {
         let filters = joins.iter().map(|it| it.filter.clone());
         self.qos0.settle_history(filters).await;
         for MembershipChange { user, filter, .. } in joins {
-            let entry =
-                registers.then(|| (FilterHash::of(filter.as_str()), partition_of(user, count)));
-            partitions_of(filter, count)
-                .for_each(|it| matched.entry(it).or_default().extend(entry));
+            let entry = (FilterHash::of(filter.as_str()), partition_of(user, count));
+            partitions_of(filter, count).for_each(|it| matched.entry(it).or_default().push(entry));
         }
         let ends = matched.into_iter().map(async |(partition, entries)| {
-            let mut first = None;
-            if !entries.is_empty() {
-                let record = DirectoryRecord::AddMembers(entries).into();
-                let done = self.partitions.stream(partition).commit(&[record]).await?;
-                first = done
-                    .or(
-                        "a group's partition has no leader",
-                        "a group's partition did not answer",
-                    )?
-                    .first;
-            }
-            Ok::<_, Error>((
-                partition,
-                Position::end_of(self.index_of(partition, first).await?),
-            ))
+            let record = DirectoryRecord::AddMembers(entries).into();
+            let done = self.partitions.stream(partition).commit(&[record]).await?;
+            let committed = done.or(
+                "a group's partition has no leader",
+                "a group's partition did not answer",
+            )?;
+            let index = self.index_of(partition, committed.first).await?;
+            Ok::<_, Error>((partition, Position::end_of(index)))
         });
         Ok(BTreeMap::from_iter(
             try_join_all(Vec::from_iter(ends)).await?,
@@ -388,7 +348,7 @@ impl TopicMemberships {
         changes: &[MembershipRequest],
         mut open: Vec<usize>,
         since: &BTreeMap<PartitionId, Position>,
-        (mut based_on, registered): (u64, Option<u64>),
+        (mut based_on, registered): (u64, u64),
     ) -> Result<Vec<(usize, MembershipOutcome)>, Error> {
         let mut outcomes = Vec::with_capacity(open.len());
         loop {
@@ -416,9 +376,7 @@ impl TopicMemberships {
                         continue;
                     }
                 };
-                if registered.is_some() {
-                    self.tell_watchers(&changes[at].change);
-                }
+                self.tell_watchers(&changes[at].change);
                 outcomes.push((at, outcome));
             }
             if open.is_empty() {
@@ -449,7 +407,7 @@ impl TopicMemberships {
         request: &MembershipRequest,
         since: &BTreeMap<PartitionId, Position>,
         based_on: u64,
-        registered: Option<u64>,
+        registered: u64,
     ) -> Record {
         let change = &request.change;
         let matched = partitions_of(&change.filter, self.partitions.count());
@@ -466,7 +424,7 @@ impl TopicMemberships {
                 start,
                 based_on,
                 limits,
-                registered,
+                registered: Some(registered),
             }
         } else {
             TopicMembershipRecord::Change {
@@ -474,7 +432,7 @@ impl TopicMemberships {
                 start,
                 based_on,
                 limits,
-                registered,
+                registered: Some(registered),
             }
         };
         Record::TopicMembership(Box::new(record))

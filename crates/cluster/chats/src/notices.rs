@@ -67,7 +67,7 @@ impl ChatNotices {
         }
     }
 
-    /// Tells the chat's watchers that a user is typing. It needs data format 6.
+    /// Tells the chat's watchers that a user is typing.
     pub fn send_typing(self: &Arc<Self>, user: &Text, chat: &TopicName) {
         self.send(proto::ChatNotice {
             user: user.to_string(),

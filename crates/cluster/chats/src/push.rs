@@ -44,7 +44,6 @@ use recipients::Place;
 use round::{Round, Summary};
 use sent::SentEvents;
 
-const LOG: &str = "magpie_cluster::sessions::push";
 
 /// The interval between checks for a due round, and between retries.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -52,8 +51,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 const STEP_BYTES_MAX: u64 = 512 << 10;
 /// A round waits for progress reports for `down_after` plus this time, which lets the partitions end a dead node's connections.
 const PROGRESS_SLACK: Duration = Duration::from_secs(10);
-/// A new cluster has its data format by then.
-const FORMAT_KNOWN_AFTER: Duration = Duration::from_secs(10);
 
 /// Publishes the push events of the partitions that this node leads, until the node stops. Call it once the cluster has formed.
 pub async fn run(partitions: Partitions, control: ControlGroup, access: Access, history: History) {
@@ -70,7 +67,7 @@ pub async fn run(partitions: Partitions, control: ControlGroup, access: Access, 
                 // After a change, new tasks resume from the cursors as new leaders would.
                 partitions.groups.lead(&stop, Arc::clone(&push), lead);
                 magpie_task::spawn(stop.clone().run_until_cancelled_owned(async move {
-                    tokio::join!(push.follow(), push.warn_of_old_format());
+                    push.follow().await;
                 }));
             }
             while inputs(&config.settings.get()) == inputs(&settings) {
@@ -130,18 +127,6 @@ struct Push {
 }
 
 impl Push {
-    fn is_allowed(&self) -> bool {
-        self.control.allows(Version::PUSH_EVENTS)
-    }
-
-    /// Before data format 5, their topics have events by session.
-    fn member_filters(&self) -> &[TopicFilter] {
-        match self.control.allows(Version::PUSH_BY_MEMBERSHIP) {
-            true => &self.member_filters,
-            false => &[],
-        }
-    }
-
     /// A command ends with the event that reaches this size.
     fn step_bytes_max(&self) -> usize {
         STEP_BYTES_MAX.min(self.config.settings.get().outbox_bytes_max.as_u64() / 4) as usize
@@ -156,16 +141,6 @@ impl Push {
                     observe(&group, &mut pace);
                 }
             }
-        }
-    }
-
-    async fn warn_of_old_format(&self) {
-        tokio::time::sleep(FORMAT_KNOWN_AFTER).await;
-        if !self.is_allowed() {
-            tracing::warn!(
-                target: LOG,
-                "cluster.push_filters has no effect before data format 4: upgrade all nodes, then run `magpie ctl upgrade`"
-            );
         }
     }
 }
@@ -187,10 +162,8 @@ async fn lead(push: Arc<Push>, partition: PartitionId, group: Partition) {
     loop {
         next_round().await;
         let cursor = observe(&group, &mut pace);
-        if push.is_allowed() {
-            // After a failure, the next attempt or the next leader continues from the cursor.
-            let _ = leader.advance(cursor, &mut pace).await;
-        }
+        // After a failure, the next attempt or the next leader continues from the cursor.
+        let _ = leader.advance(cursor, &mut pace).await;
     }
 }
 
@@ -226,12 +199,11 @@ impl Leader<'_> {
             // Messages that were queued long before push events were switched on cause none.
             return self.skip(None, trimmed, pace).await;
         };
-        if self.sent.is_some() {
-            // After a failure, the next look repeats it. Push events need not wait for that.
-            let _ = self.withdraw().await;
-        } else if self.push.control.allows(Version::WITHDRAWALS) {
+        if self.sent.is_none() {
             return self.begin_withdrawals().await;
         }
+        // After a failure, the next look repeats it. Push events need not wait for that.
+        let _ = self.withdraw().await;
         let after = cursor.after.max(self.searched);
         let upto = match &cursor.round {
             Some(open) => open.upto,
@@ -244,12 +216,11 @@ impl Leader<'_> {
         );
         (round.skips_quiet, round.member_filters) = (
             self.push.config.settings.get().chats,
-            self.push.member_filters().to_vec(),
+            self.push.member_filters.clone(),
         );
         // All rounds together get a sixteenth of the node's memory, as four kinds of buffers would.
         let config = &self.push.config;
         round.bytes_max = 4 * config.buffer_bytes(round::ROUND_BYTES_MAX / 4, config.partitions);
-        round.keeps_mentions = self.push.control.allows(Version::MENTIONS);
         let read_at = Position::end_of(self.group.applied());
         let Some(upto) = self.read(&mut round, &index, after, upto).await else {
             // The age of the messages is unknown, but at least this.

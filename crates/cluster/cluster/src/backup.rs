@@ -29,9 +29,9 @@ use magpie_delivery::qos0::Qos0Buffers;
 use magpie_delivery::sessions::Sessions;
 use magpie_delivery::sessions::outbox::OutboxPause;
 use magpie_partitions::Partitions;
+use magpie_state::NodeId;
 use magpie_state::control::Slowness;
 use magpie_state::control::{ControlCommand, ControlState};
-use magpie_state::{NodeId, Version};
 use magpie_task::Backoff;
 use tokio::sync::{Semaphore, mpsc, watch};
 
@@ -165,14 +165,13 @@ impl Backups {
     /// Records in the control group that a backup which began at `started_ms` is stored. An older time than the recorded one has no effect.
     ///
     /// # Errors
-    /// [`Error::TooNew`] below data format 4; [`Error::NotProposed`], [`Error::Unknown`] (safe to retry), [`Error::Stopping`].
+    /// [`Error::NotProposed`], [`Error::Unknown`] (safe to retry), [`Error::Stopping`].
     pub fn record(&self, started_ms: u64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let control = &self.control;
             // A time in the future would silence the alert about old backups until then.
             let soon_ms = self.partitions.clock.now_ms() + FUTURE_FROM_MS;
-            let is_correction = control.allows(Version::BACKUP_TIME_CORRECTIONS)
-                && control.state(ControlState::last_backup_ms) > Some(soon_ms);
+            let is_correction = control.state(ControlState::last_backup_ms) > Some(soon_ms);
             let command = ControlCommand::RecordBackup {
                 started_ms,
                 is_correction,
@@ -257,15 +256,12 @@ impl Backup {
     }
 
     /// Leaves all history and sink backlogs to the [parts](Backups::part).
-    ///
-    /// # Errors
-    /// [`BackupError::Refused`] before data format 6: older releases would restore it without history.
-    pub fn per_partition(self) -> Result<Self, BackupError> {
-        self.backups.check_parts()?;
-        Ok(Self {
+    #[must_use]
+    pub fn per_partition(self) -> Self {
+        Self {
             is_per_partition: true,
             ..self
-        })
+        }
     }
 
     /// Sends the backup file to `output`. It covers everything that was acknowledged before this call. Dropping the future or the receiver

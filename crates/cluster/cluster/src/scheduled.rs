@@ -25,7 +25,6 @@ use magpie_storage::{Log, Space};
 
 use crate::permission::{self, Permission};
 use magpie_codec::Message;
-use magpie_state::Version;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// The most messages in one batch. It also ends with the message that reaches the size.
@@ -128,7 +127,7 @@ impl Scheduler {
                     true => Record::Publish(Publish {
                         published_ms,
                         condition: Some(Condition::Scheduled(*at)),
-                        message: self.with_origin(publish.message, *at),
+                        message: with_origin(publish.message, *at),
                         ..publish
                     }),
                     false => ScheduleRecord::Cancel(*at).into(),
@@ -173,17 +172,14 @@ impl Scheduler {
         let checking = magpie_task::spawn_blocking(move || check(&clients));
         checking.await.ok()?
     }
+}
 
-    /// Records where a message has waited, so that both its ids can delete it, and a restore does not publish it again after that.
-    fn with_origin(&self, mut message: Arc<Message>, at: Position) -> Arc<Message> {
-        if self.control.allows(Version::SCHEDULED_DELETES) {
-            Arc::make_mut(&mut message)
-                .properties
-                .get_or_insert_default()
-                .scheduled = Some(at.0);
-        }
-        message
-    }
+/// Records where a message has waited, so that both its ids can delete it, and a restore does not
+/// publish it again after that.
+fn with_origin(mut message: Arc<Message>, at: Position) -> Arc<Message> {
+    let properties = &mut Arc::make_mut(&mut message).properties;
+    properties.get_or_insert_default().scheduled = Some(at.0);
+    message
 }
 
 /// Finds the messages that are due. During a hold, those that were scheduled since the jump lie

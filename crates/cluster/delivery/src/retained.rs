@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures::future::{BoxFuture, join_all};
 use magpie_codec::{TopicFilter, TopicName};
-use magpie_control::{ControlGroup, ControlPlane, Members};
+use magpie_control::{ControlPlane, Members};
 use magpie_partitions::query::topic_filters;
 use magpie_partitions::{Error, HybridClock, Partitions, proto};
 use magpie_state::{PartitionId, partitions_of_any};
@@ -31,7 +31,6 @@ use write_behind::WriteBehind;
 #[derive(Clone)]
 pub struct Retained {
     partitions: Partitions,
-    control: ControlGroup,
     members: Members,
     arrivals: Arc<RetainedFlush>,
     settle_calls: Arc<SettleCalls>,
@@ -44,7 +43,6 @@ impl Retained {
     pub fn new(partitions: &Partitions, plane: &ControlPlane) -> Self {
         Self {
             partitions: partitions.clone(),
-            control: plane.control.clone(),
             members: plane.members.clone(),
             arrivals: Arc::new(RetainedFlush::new(partitions)),
             settle_calls: Arc::new(SettleCalls::new(partitions)),
@@ -58,11 +56,9 @@ impl Retained {
         let write_behind = |it| WriteBehind::new(partitions, it, log.clone());
         self.newest
             .get_or_init(|| partitions.all().map(write_behind).collect());
-        partitions.groups.lead(
-            &partitions.stop,
-            (self.control.clone(), partitions.clock.clone()),
-            expiry::lead,
-        );
+        partitions
+            .groups
+            .lead(&partitions.stop, partitions.clock.clone(), expiry::lead);
     }
 
     /// The clock whose stamps order the writes of each topic.

@@ -20,7 +20,7 @@ use magpie_partitions::stream::{Done, Records, answer_with};
 use magpie_partitions::{Attach, Attached, Detach, Error, Event, Partitions, Submitted};
 use magpie_state::{
     ClientId, ConnectionDetails, ConnectionRecord, EncodedRecords, Epoch, PartitionId, Position,
-    Publish, Record, StoredSubscription, Version,
+    Publish, Record, StoredSubscription,
 };
 use tokio::sync::mpsc;
 
@@ -33,7 +33,7 @@ use takeover::Takeover;
 
 /// A Packet Identifier, and a partition that holds it. `None` stands for any identifier: the partition's leader runs a release that cannot
 /// list them.
-type HeldId = (Option<PacketId>, PartitionId);
+type HeldId = (PacketId, PartitionId);
 
 /// Approximate size of each part of a record that has to be split.
 const PART_BYTES: usize = 4 << 20;
@@ -98,12 +98,7 @@ impl Sessions {
         );
         groups.lead(
             stop,
-            (
-                self.partitions.clone(),
-                self.control.clone(),
-                access.clone(),
-                queued.clone(),
-            ),
+            (self.partitions.clone(), access.clone(), queued.clone()),
             denied::lead,
         );
         self.takeover.form();
@@ -224,7 +219,6 @@ impl Sessions {
     #[must_use]
     pub fn has_connection_events(&self) -> bool {
         self.partitions.config.settings.get().connection_events
-            && self.control.allows(Version::CONNECTION_EVENTS)
     }
 
     /// Returns when every [`detach`](Self::detach) so far is committed, so that a stopping node leaves its clients' sessions intact,
@@ -298,12 +292,9 @@ impl Sessions {
     ) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             metrics::counter!("magpie_session_progress_total").increment(1);
-            let alive = Some(Record::NodeAlive {
-                at_ms: self.partitions.clock.now_ms(),
-            });
+            let at_ms = self.partitions.clock.now_ms();
             let is_bulk = matches!(&progress, Record::Progress { laggards, joined, .. } if laggards.len() + joined.len() >= Self::PROGRESS_SESSIONS_MAX);
-            let mut records = vec![progress];
-            records.extend(alive.filter(|it| self.control.allows(it.version())));
+            let records = [progress, Record::NodeAlive { at_ms }];
             let commit = self.partitions.stream(partition).commit(&records);
             let done = match is_bulk {
                 true => self.partitions.bulk.run(commit).await,

@@ -21,10 +21,10 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use magpie_codec::{QoS, TopicFilter};
-use magpie_control::{ControlGroup, ControlPlane, Members};
+use magpie_control::{ControlPlane, Members};
 use magpie_partitions::stream::Done;
 use magpie_partitions::{Committed, Error, Partitions, ShareMember};
-use magpie_state::{PartitionId, Record, ShareSession, Version};
+use magpie_state::{PartitionId, Record, ShareSession};
 use magpie_task::Backoff;
 
 use crate::queued::Queued;
@@ -36,7 +36,6 @@ pub use assignments::{AssignedMessage, AssignmentTail, serve_assignments};
 #[derive(Clone)]
 pub struct Shares {
     partitions: Partitions,
-    control: ControlGroup,
     members: Members,
     queued: Queued,
     feeds: Feeds,
@@ -47,7 +46,6 @@ impl Shares {
     pub fn new(partitions: &Partitions, plane: &ControlPlane, feeds: Feeds) -> Self {
         Self {
             partitions: partitions.clone(),
-            control: plane.control.clone(),
             members: plane.members.clone(),
             queued: Queued::new(partitions, plane),
             feeds,
@@ -67,8 +65,7 @@ impl Shares {
     }
 
     /// Adds the local connection `member` to the share group of `filter`, in every partition that the filter can match. The group receives every
-    /// message that commits afterwards. Joining again replaces the QoS. With `in_order`, the group keeps each topic in order from now on, provided
-    /// that the cluster writes data format 3.
+    /// message that commits afterwards. Joining again replaces the QoS. With `in_order`, the group keeps each topic in order from now on.
     ///
     /// # Errors
     /// [`Error::NotProposed`], [`Error::Full`] or [`Error::Stopping`]. The join may still have been committed, so the caller must leave the group.
@@ -86,7 +83,7 @@ impl Shares {
                 member: member.0,
                 qos,
                 session,
-                in_order: in_order && self.control.allows(Version::ORDERED_SHARES),
+                in_order,
             }];
             let partitions = self.partitions.of_filter(filter).into_iter();
             let joined =

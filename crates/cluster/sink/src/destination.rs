@@ -161,15 +161,6 @@ impl Destination {
         self.kind() == Some(Kind::Mqtt)
     }
 
-    /// Whether release 0.3.0, with data format 4, could not use it. The destination must be valid.
-    #[must_use]
-    pub fn needs_format_5(&self) -> bool {
-        self.is_bridge()
-            || self.client_certificate.is_some()
-            || !is_default(&self.content_type)
-            || !is_default(&self.compression)
-    }
-
     /// The stored form, with the secrets.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {

@@ -13,7 +13,7 @@ use crate::Upload;
 
 const PARTIAL_PREFIX: &str = ".magpie-backup-";
 const PARTIAL_SUFFIX: &str = ".partial";
-/// A partial file that is not locked and has not changed for this long was left by a killed command. Release 0.4.0 takes no lock.
+/// A partial file that is not locked and has not changed for this long was left by a killed command.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
 /// An open file. Dropping it removes what was written.

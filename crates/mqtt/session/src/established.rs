@@ -101,8 +101,6 @@ pub(crate) struct Established {
     pub(crate) reserves_history: bool,
     /// See [`Connection::reserve_chats`](crate::Connection::reserve_chats).
     pub(crate) reserves_chats: bool,
-    /// See [`Connection::join_queues`](crate::Connection::join_queues).
-    pub(crate) joins_queues: bool,
     /// The client has asked for the notices of its user's chats.
     pub(crate) listens_to_chats: bool,
     /// Deliveries that wait for the window, oldest first, with their DUP flag: redeliveries from an earlier connection, and further copies of a message.
@@ -151,7 +149,6 @@ impl Established {
             exempt_subscriptions: 0,
             reserves_history: false,
             reserves_chats: false,
-            joins_queues: false,
             listens_to_chats: false,
             resends: VecDeque::new(),
             handshakes: None,

@@ -244,8 +244,6 @@ pub enum Note {
     WillRetainIgnored,
     /// An initial subscription was refused. The client is accepted without it.
     SubscriptionRefused(ReasonCode),
-    /// A `$queue/` filter joins no share group, because the cluster has not enabled that yet.
-    QueueNeedsUpgrade,
     /// A `$queue/` filter joins no share group, because it has No Local or comes from a bridge.
     QueueWithNoLocal,
     /// A `$queue/` filter joins no share group, because it is an initial subscription.

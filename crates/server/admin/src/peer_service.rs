@@ -8,7 +8,7 @@ use crate::api::acl::preview::PreviewQuery;
 use crate::api::acl::preview::offline::OfflinePreviewQuery;
 use crate::api::alarms::{AlarmsQuery, SettingsQuery};
 use crate::api::clients::{ClientsQuery, OneClientQuery};
-use crate::api::devices::{LastSeenQuery, UserSessionsQuery};
+use crate::api::devices::UserSessionsQuery;
 use crate::api::disconnects::DisconnectsQuery;
 use crate::api::drain::{DrainCommand, DrainQuery};
 use crate::api::erase::{KickUserQuery, UserRetainedQuery};
@@ -61,7 +61,6 @@ async fn answer(state: &State, kind: &str, query: &[u8]) -> Result<Vec<u8>, Quer
         KickQuery::KIND => run::<KickQuery>(state, query).await,
         InstalledQuery::KIND => run::<InstalledQuery>(state, query).await,
         KickUserQuery::KIND => run::<KickUserQuery>(state, query).await,
-        LastSeenQuery::KIND => run::<LastSeenQuery>(state, query).await,
         LatencyQuery::KIND => run::<LatencyQuery>(state, query).await,
         LoadQuery::KIND => run::<LoadQuery>(state, query).await,
         OfflinePreviewQuery::KIND => run::<OfflinePreviewQuery>(state, query).await,

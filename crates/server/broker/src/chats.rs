@@ -27,7 +27,6 @@ pub(crate) mod watches;
 use std::sync::Arc;
 
 use magpie_cluster::Cluster;
-use magpie_state::control::Requirement;
 
 use self::list::Orders;
 use self::watches::Watches;
@@ -59,28 +58,14 @@ impl Chats {
     }
 
     fn require_chats(&self) -> Result<(), Failure> {
-        if !self.cluster.memberships.has_chats() {
-            if self.cluster.settings.is_provisional() {
-                let error = "the node is waiting for the cluster's settings: try again";
-                return Err(Failure::new(Code::Unavailable, error));
-            }
-            let error = "chats are not enabled: run magpie ctl settings set cluster.chats true";
-            return Err(Failure::new(Code::NotEnabled, error));
+        if self.cluster.memberships.has_chats() {
+            return Ok(());
         }
-        let allowed = self.cluster.memberships.require_chats();
-        allowed.map_err(|error| Failure::new(Code::NotEnabled, error.to_string()))
-    }
-
-    /// Checks that the data format has `since`, `watch` and `typing`.
-    pub(crate) fn require_live_chats(&self) -> Result<(), Failure> {
-        self.require(&Requirement::LIVE_CHATS)
-    }
-
-    fn require(&self, needed: &Requirement) -> Result<(), Failure> {
-        let too_old = || Failure::new(Code::NotEnabled, needed.to_string());
-        self.cluster
-            .allows(needed.version)
-            .then_some(())
-            .ok_or_else(too_old)
+        if self.cluster.settings.is_provisional() {
+            let error = "the node is waiting for the cluster's settings: try again";
+            return Err(Failure::new(Code::Unavailable, error));
+        }
+        let error = "chats are not enabled: run magpie ctl settings set cluster.chats true";
+        Err(Failure::new(Code::NotEnabled, error))
     }
 }

@@ -441,7 +441,7 @@ fn describe() {
     );
     describe_counter!(
         "magpie_chat_list_resets_total",
-        "Chat lists with since that were answered with reset: after a restore, or before data format 7 because history does not reach back that far."
+        "Chat lists with since that were answered with reset, because the cluster was restored in between."
     );
     describe_gauge!(
         "magpie_chats_watched",

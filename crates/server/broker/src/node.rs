@@ -331,12 +331,6 @@ impl Node {
         Some(all.subscribers.of(&handle))
     }
 
-    /// The time of each offline client's last packet, in Unix milliseconds; `None` if this node does not remember it.
-    #[must_use]
-    pub fn last_seen_ms(&self, clients: &[ClientId]) -> Vec<Option<u64>> {
-        self.0.shared.sessions.last_seen.seen_ms(clients.iter())
-    }
-
     /// The subset of `usernames` that have a client attached to this node.
     pub async fn online(&self, usernames: HashSet<String>) -> Vec<String> {
         self.scan(|all| clients::online(&all.registry, usernames))
@@ -388,8 +382,7 @@ impl Node {
         subscription_change::connected(registry, username, only, change).await
     }
 
-    /// Like [`change_subscription`](Self::change_subscription), for an offline session of the user on any partition. Call it only if the cluster
-    /// [allows](Cluster::allows) data format 3.
+    /// Like [`change_subscription`](Self::change_subscription), for an offline session of the user on any partition.
     ///
     /// # Errors
     /// If the session's partition, or one that the filter can match, does not respond. The call can be retried.

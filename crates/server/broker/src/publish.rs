@@ -39,7 +39,7 @@ use magpie_session::{Answer, Ticket};
 use magpie_state::partition::retry_digest;
 use magpie_state::{
     ClientId, Condition, Dedup, Epoch, Extensions, PartitionId, Position, Publish, PublishHead,
-    PublishKey, Reach, Version,
+    PublishKey, Reach,
 };
 
 use crate::delivery::fan_out::{Deliverer, Published};
@@ -96,10 +96,6 @@ pub(crate) struct Publisher {
     awaiting_both: Vec<(Ticket, bool)>,
     /// The authenticated user name: the sender of the client's messages.
     user: Option<Text>,
-    /// Whether the cluster's data format (2 or later) stores idempotency keys and the owners of retained messages.
-    allows_keys: bool,
-    /// Whether the cluster's data format (4 or later) stores senders.
-    allows_senders: bool,
     /// The topic of the client's Will Message.
     pub(crate) will_topic: Option<TopicName>,
     /// The size of the records that the last burst has submitted.
@@ -200,8 +196,6 @@ impl Publisher {
             inherited: None,
             awaiting_both: Vec::new(),
             user: None,
-            allows_keys: false,
-            allows_senders: false,
             will_topic: None,
             submitted_bytes: 0,
             strict_order: None,
@@ -227,11 +221,8 @@ impl Publisher {
         Self { user, ..self }
     }
 
-    /// The message's idempotency key (QoS 1 and 2 only) and owner (retained messages without a sender only), if the data format stores them.
+    /// The message's idempotency key (QoS 1 and 2 only) and owner (retained messages without a sender only).
     fn key_and_owner(&self, outgoing: &Outgoing) -> (Option<PublishKey>, Option<&Text>) {
-        if !self.allows_keys {
-            return (None, None);
-        }
         let message = &outgoing.message;
         let key = outgoing.key.as_deref().or_else(|| key_of(message));
         let key = key.filter(|_| outgoing.qos > QoS::AtMostOnce);
@@ -329,16 +320,10 @@ impl Publisher {
         if self.published_ms == 0 {
             // 0 would mean that there is no burst.
             self.published_ms = cluster.clock.later_ms().max(1);
-            self.allows_keys = cluster.allows(Version::IDEMPOTENCY_KEYS);
-            self.allows_senders = cluster.allows(Version::SENDERS);
         }
-        if self.allows_senders && self.user.is_some() {
+        if self.user.is_some() {
             Arc::make_mut(&mut outgoing.message).sender = self.user.clone();
         }
-        if outgoing.original.is_some() && !cluster.allows(Version::REPLACED_PAYLOADS) {
-            outgoing.original = None;
-        }
-        outgoing.is_exempt = outgoing.is_exempt && cluster.allows(Version::HISTORY_EXEMPTIONS);
         if !outgoing.is_direct(cluster) {
             let partition = cluster.partition_of(&outgoing.message.topic);
             let mut stamp = None;

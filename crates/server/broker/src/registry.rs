@@ -4,7 +4,6 @@
 //! older connections.
 
 mod by_user;
-pub(crate) mod last_seen;
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;

@@ -24,7 +24,6 @@ use crate::limits::startups::Startups;
 use crate::memory::Memory;
 use crate::publish::check::Checker;
 use crate::registry::Registry;
-use crate::registry::last_seen::LastSeen;
 
 /// The parts of the node that attach, change and detach a stored session.
 pub(crate) struct Sessions {
@@ -36,7 +35,6 @@ pub(crate) struct Sessions {
     pub(crate) checker: Arc<Checker>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) shares: Arc<ShareGroups>,
-    pub(crate) last_seen: LastSeen,
     pub(crate) conflicts: conflicts::Conflicts,
     pub(crate) startups: Arc<Startups>,
     pub(crate) closing_turns: ClosingTurns,

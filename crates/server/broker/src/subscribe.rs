@@ -639,7 +639,7 @@ async fn commit_with(
     if !cluster.sessions.commit(client, record).await? {
         return Ok(false);
     }
-    let record = replay::record_of(cluster, client, epoch, change);
+    let record = replay::record_of(client, epoch, change);
     let committed = cluster.sessions.commit(client, record).await;
     committed.map_err(|_| Error::Unknown("a subscription may have changed without its replay"))
 }

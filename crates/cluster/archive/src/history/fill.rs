@@ -21,7 +21,7 @@ use magpie_partitions::replica_task::propose;
 use magpie_state::partition::{
     HistoryCommand, HistoryFloor, HistoryGap, PartitionCommand, SinkProgress,
 };
-use magpie_state::{PartitionId, Position, Version};
+use magpie_state::{PartitionId, Position};
 use prost::Message as _;
 use tonic::Status;
 
@@ -143,10 +143,6 @@ impl History {
         partition: PartitionId,
         request: HistoryFillRequest,
     ) -> Result<HistoryFillReply, Error> {
-        // Only a restore by this release leaves history behind, and older nodes lack the call.
-        if !self.control.allows(Version::AWAITED_HISTORY) {
-            return Ok(HistoryFillReply::default());
-        }
         let reply = self.partitions.ask_leader(partition, request).await;
         reply.ok_or(Error::NotProposed(
             "a partition has no leader; repeat the request",

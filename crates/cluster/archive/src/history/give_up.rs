@@ -32,8 +32,7 @@ impl History {
             let mut partitions = BTreeSet::new();
             for reply in join_all(nodes.into_iter().map(order)).await {
                 let reply = reply.ok_or(Error::NotProposed(
-                    "a node does not respond, or runs an older release; only the others have \
-                     given up their missing files",
+                    "a node does not respond; only the others have given up their missing files",
                 ))?;
                 partitions.extend(reply.partitions);
             }

@@ -18,8 +18,7 @@ pub struct MessageKinds {
 
 impl MessageKinds {
     /// Whether a message with these properties is wanted.
-    #[must_use]
-    pub fn admits(&self, properties: Option<&MessageProperties>) -> bool {
+    fn admits(&self, properties: Option<&MessageProperties>) -> bool {
         let Some(properties) = properties else {
             return self.property.is_none();
         };

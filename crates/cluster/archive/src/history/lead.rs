@@ -7,7 +7,7 @@ use std::time::Duration;
 use magpie_partitions::Earlier;
 use magpie_partitions::replica_task::{Partition, propose, rounds, uncancelled};
 use magpie_state::partition::{HistoryCommand, HistoryExtent, PartitionCommand};
-use magpie_state::{HistoryRule, HistoryRules, PartitionId, Version};
+use magpie_state::{HistoryRule, HistoryRules, PartitionId};
 
 use super::completeness::expired_ms;
 use super::expiry::{drop_expired, drop_runs};
@@ -142,13 +142,10 @@ impl HistoryTasks {
         if is_known {
             return Some(());
         }
-        let command = match self.control.allows(Version::HISTORY_GAPS) {
-            true => HistoryCommand::Drop {
-                rule,
-                floor,
-                last_missing,
-            },
-            false => HistoryCommand::Floor { rule, floor },
+        let command = HistoryCommand::Drop {
+            rule,
+            floor,
+            last_missing,
         };
         let group = group.clone();
         uncancelled(async move {

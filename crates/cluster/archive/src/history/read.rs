@@ -72,8 +72,7 @@ pub struct HistorySelection {
     pub windows: Vec<HistoryWindow>,
     /// If not empty, only the rules with these ids count, and the page has their [`ranges`](HistoryPage::ranges).
     pub rules: Vec<u64>,
-    /// For a chat list: leaves out quiet and QoS 0 messages, and ends after a few that are left out. Every replica knows this and the next fields from data
-    /// format 5 on.
+    /// For a chat list: leaves out quiet and QoS 0 messages, and ends after a few that are left out.
     pub is_for_chats: bool,
     /// For a delete or an erasure: includes the messages that have expired only by a held jump of
     /// the clocks, because its correction would bring them back.
@@ -82,15 +81,15 @@ pub struct HistorySelection {
     pub except_sender: Option<Text>,
     /// Only the edits of the message at this position, or that scheduled message after its publication.
     pub edits_of: Option<Position>,
-    /// Also counts the [`mentions`](HistoryPage::mentions) of this user. It needs data format 7.
+    /// Also counts the [`mentions`](HistoryPage::mentions) of this user.
     pub mentions_of: Option<Text>,
     /// The replica may leave out messages that are neither quiet, nor edits or deletes.
     pub skips_ordinary: bool,
     /// Returns a page that [`is_awaited`](HistoryPage::is_awaited) even if it has no message. Otherwise that is an error.
     pub accepts_awaited: bool,
-    /// Only the messages of this user. It needs data format 7.
+    /// Only the messages of this user.
     pub only_sender: Option<Text>,
-    /// The replica may leave out the messages of other kinds. One of release 0.6.0 does not.
+    /// Only the messages of these kinds.
     pub kinds: MessageKinds,
 }
 
@@ -115,7 +114,7 @@ pub struct HistoryPage {
     pub crosses_gap: bool,
     /// No message from this time on is missing, neither below the floor nor in a gap. In Unix milliseconds.
     pub complete_from_ms: u64,
-    /// For those of the selection's [`rules`](HistorySelection::rules) that are in force. A replica of release 0.3.0 sends none, and counts all rules.
+    /// For those of the selection's [`rules`](HistorySelection::rules) that are in force.
     pub ranges: Vec<HistoryRange>,
     /// Whether a selection for a chat list has left out an edit.
     pub has_edits: bool,
@@ -227,8 +226,7 @@ fn decode(partition: PartitionId, page: proto::HistoryPage, upto: Position) -> O
         latest: (page.latest > 0).then_some(Position(page.latest)),
         is_awaited: page.is_awaited,
         ranges: page.ranges.iter().map(HistoryRange::decode).collect(),
-        // Release 0.3.0 sends only the floor.
-        complete_from_ms: page.complete_from_ms.max(page.floor_ms),
+        complete_from_ms: page.complete_from_ms,
     })
 }
 

@@ -17,7 +17,7 @@ use magpie_partitions::proto;
 use magpie_partitions::query::unavailable;
 use magpie_partitions::replica_task::propose;
 use magpie_state::partition::{HistoryCommand, HistoryGap, PartitionCommand, SinkProgress};
-use magpie_state::{NodeId, PartitionId, Position, Version};
+use magpie_state::{NodeId, PartitionId, Position};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -85,7 +85,7 @@ impl HistoryTasks {
             }
             let is_saver = match savers.into_iter().min() {
                 Some(saver) => saver == this,
-                None => archive.group.is_leader() || !self.needs_gap(rule),
+                None => archive.group.is_leader() || !needs_gap(rule),
             };
             if !is_saver {
                 break;
@@ -99,12 +99,6 @@ impl HistoryTasks {
         Ok(())
     }
 
-    /// A sink's destination cannot be notified; the alarm reports its loss.
-    fn needs_gap(&self, of: &AnySeries) -> bool {
-        SinkProgress::sink_of_series(of.spec.id).is_none()
-            && self.control.allows(Version::HISTORY_GAPS)
-    }
-
     /// Commits the gap of a lost hole, if this node leads. Returns whether readers know of the loss.
     async fn record_gap(&self, archive: &Archive, of: &AnySeries, hole: Span) -> bool {
         let rule = of.spec.id;
@@ -112,7 +106,7 @@ impl HistoryTasks {
             let covers = |gap: &HistoryGap| gap.above.0 <= hole.above && hole.upto <= gap.upto.0;
             it.rule.id == rule && it.extent.gaps.iter().any(covers)
         };
-        if !self.needs_gap(of) || archive.rules().iter().any(is_recorded) {
+        if !needs_gap(of) || archive.rules().iter().any(is_recorded) {
             return true;
         }
         let next_ms = of.series.view().earliest_ms_above(hole.upto);
@@ -271,4 +265,9 @@ pub(super) fn cursor_at(found: &Found<'_>) -> proto::HistoryCursor {
         topic: found.topic.to_vec().into(),
         position: found.position,
     }
+}
+
+/// A sink's destination cannot be notified; the alarm reports its loss.
+fn needs_gap(of: &AnySeries) -> bool {
+    SinkProgress::sink_of_series(of.spec.id).is_none()
 }

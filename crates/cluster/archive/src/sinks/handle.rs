@@ -9,7 +9,7 @@ use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_partitions::query::RetryPause;
 use magpie_partitions::{Error, Partitions};
 use magpie_sink::{Destination, Origin};
-use magpie_state::control::{ControlCommand, ControlState, Requirement};
+use magpie_state::control::{ControlCommand, ControlState};
 use magpie_state::{
     ClusterId, SINK_BYTES_DEFAULT, SINK_BYTES_MIN, SINK_FILTERS_MAX, Sink, SinkChange,
     SinkDestination, SinkStart,
@@ -162,27 +162,13 @@ impl Sinks {
         }
     }
 
-    /// Checks that a destination is valid, and that all nodes can use it.
+    /// Checks that a destination is valid.
     ///
     /// # Errors
     /// See [`SinkError`].
     pub fn check_destination(&self, destination: &Destination) -> Result<(), SinkError> {
         let checked = destination.validate();
-        checked.map_err(|error| invalid(error.field, error.to_string()))?;
-        let requirements = [
-            (destination.needs_format_5(), Requirement::BRIDGES),
-            (destination.rate.is_some(), Requirement::SINK_RATE),
-            (
-                destination.pause_senders.is_some(),
-                Requirement::SINK_PAUSE_SENDERS,
-            ),
-        ];
-        let mut unmet = requirements
-            .into_iter()
-            .filter(|it| it.0 && !self.control.allows(it.1.version));
-        unmet
-            .next()
-            .map_or(Ok(()), |it| Err(Error::TooNew(it.1).into()))
+        checked.map_err(|error| invalid(error.field, error.to_string()))
     }
 
     /// Checks a sink as [`add`](Self::add) does, without any request.
@@ -190,13 +176,6 @@ impl Sinks {
     /// # Errors
     /// See [`SinkError`].
     pub fn check(&self, new: &NewSink) -> Result<(), SinkError> {
-        // The caller tries the destination before it proposes the sink.
-        if !self.control.allows(Requirement::SINKS.version) {
-            return Err(Error::TooNew(Requirement::SINKS).into());
-        }
-        if new.stores_qos0 && !self.control.allows(Requirement::STORED_QOS0.version) {
-            return Err(Error::TooNew(Requirement::STORED_QOS0).into());
-        }
         check_name(&new.name)?;
         let filters = parse_filters(&new.filters)?;
         check_budget(new.bytes_max)?;
@@ -260,13 +239,11 @@ impl Sinks {
             if let Some(destination) = &update.destination {
                 self.check_destination(destination)?;
             }
-            // An older cluster has no sink with the option, and does not know the field.
-            let is_known = self.control.allows(Requirement::STORED_QOS0.version);
             let change = |id| SinkChange::Update {
                 id,
                 destination: update.destination.map(|it| SinkDestination(it.to_bytes())),
                 bytes_max: update.bytes_max,
-                stores_qos0: update.stores_qos0.filter(|is_on| *is_on || is_known),
+                stores_qos0: update.stores_qos0,
             };
             self.change_sink(name, change).await
         })

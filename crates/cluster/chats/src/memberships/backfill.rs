@@ -2,14 +2,13 @@
 //! each partition, after an upgrade, after a restore, and when the cluster gets its first membership.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use magpie_codec::Text;
 use magpie_failpoint::Size;
 use magpie_partitions::proto;
 use magpie_partitions::replica_task::{Partition, propose};
+use magpie_state::PartitionId;
 use magpie_state::partition::{Backfill, BackfillStep, PartitionCommand, PartitionState};
-use magpie_state::{PartitionId, Version};
 use magpie_task::Backoff;
 
 use super::{ANSWER_WITHIN, TopicMemberships};
@@ -18,8 +17,6 @@ const LOG: &str = "magpie_cluster::memberships";
 
 /// The memberships or sessions in one step.
 const STEP: Size<usize> = Size::new(4096, "backfill step", 1);
-/// How often a leader checks whether the cluster has reached the data format.
-const FORMAT_LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Lists names from a number on, and returns where to continue.
 type List = fn(&PartitionState, u32, usize) -> (Vec<Text>, Option<u32>);
@@ -34,9 +31,6 @@ impl TopicMemberships {
             .subscribe()
             .wait_for(|it| *it)
             .await;
-        while !self.control.allows(Version::MEMBERSHIP_DIRECTORY) {
-            magpie_task::tick(FORMAT_LOOK_EVERY).await;
-        }
         loop {
             let done = match group.with_state(|it| it.memberships().backfill()) {
                 Backfill::NotBegun | Backfill::Sending => {

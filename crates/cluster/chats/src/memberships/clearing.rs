@@ -13,7 +13,7 @@ use super::markers::{MarkedMembership, commit};
 
 impl TopicMemberships {
     /// Clears a chat up to a committed position, and returns the membership; `None` if there is
-    /// none. All connections of the user hide those messages by then. It needs data format 7.
+    /// none. All connections of the user hide those messages by then.
     ///
     /// # Errors
     /// The change may still take effect; retrying is safe.

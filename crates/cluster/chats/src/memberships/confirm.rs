@@ -83,7 +83,7 @@ impl TopicMemberships {
         }
     }
 
-    /// Asks the leader once. `None` if it fails, is replaced, or runs release 0.5.0.
+    /// Asks the leader once. `None` if it fails or is replaced.
     async fn ask_in_effect(&self, partition: PartitionId, index: u64) -> Option<()> {
         let leaders = &self.partitions.leaders;
         let leader = leaders.leader(group_of(partition))?;

@@ -1,4 +1,4 @@
-//! Keeps the chats of a user who is being erased, until the erasure is announced in them. It needs data format 6.
+//! Keeps the chats of a user who is being erased, until the erasure is announced in them.
 
 use futures::future::BoxFuture;
 use magpie_codec::{Text, TopicName};

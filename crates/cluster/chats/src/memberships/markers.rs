@@ -8,8 +8,7 @@ use magpie_codec::{Text, TopicName};
 use magpie_partitions::stream::Stream;
 use magpie_partitions::{Committed, Error, Exception, Mark, proto};
 use magpie_state::{
-    ClientId, Position, Record, TextChange, TopicMembership, TopicMembershipRecord, Version,
-    partition_of,
+    ClientId, Position, Record, TextChange, TopicMembership, TopicMembershipRecord, partition_of,
 };
 
 use super::TopicMemberships;
@@ -102,7 +101,7 @@ impl TopicMemberships {
     }
 
     /// Changes a user's private text, and returns its membership; `None` if there is none. The
-    /// client `by` gets no notice. It needs data format 8.
+    /// client `by` gets no notice.
     ///
     /// # Errors
     /// [`Error::Full`] at the ceiling of memory. After any other error, the change may still take
@@ -165,10 +164,9 @@ impl TopicMemberships {
 
     /// Watchers also get a marker that has not moved: the attempt that moved it may have failed before its notice.
     fn notify(&self, mark: &Mark, membership: &TopicMembership, is_changed: bool) {
-        let is_shown = membership.options.receipts && self.control.allows(Version::LIVE_CHATS);
         let receipt = mark
             .read
-            .filter(|_| is_shown)
+            .filter(|_| membership.options.receipts)
             .map(|_| membership.receipt().0);
         if is_changed || receipt.is_some() {
             self.notices.send(proto::ChatNotice {

@@ -6,7 +6,7 @@ use futures::future::{BoxFuture, try_join, try_join_all};
 use magpie_codec::{Text, TopicFilter};
 use magpie_partitions::query::here_or_leader;
 use magpie_partitions::{Error, proto};
-use magpie_state::{PartitionId, Position, TopicMembership, Version, partition_of};
+use magpie_state::{PartitionId, Position, TopicMembership, partition_of};
 
 use super::serve::serve;
 use super::{ANSWER_WITHIN, TopicMemberships};
@@ -65,9 +65,6 @@ impl TopicMemberships {
         texts: WantedTexts,
     ) -> BoxFuture<'a, Result<(Position, Vec<TopicMembership>), Error>> {
         Box::pin(async move {
-            if !self.control.allows(Version::MEMBERSHIPS) {
-                return Ok(Default::default());
-            }
             let request = proto::TopicMembershipsRequest {
                 user: Some(user.to_string()),
                 at_least: index.unwrap_or(0),
@@ -82,8 +79,7 @@ impl TopicMemberships {
 
     /// Lists a user's memberships of `only_filters` linearizably, with both texts, or all of them
     /// if that list is empty. Also returns a log index of the user's partition: each change that
-    /// the list lacks will [record](magpie_state::Marker::changed_at) a higher one. It is 0 while
-    /// the partition records none.
+    /// the list lacks will [record](magpie_state::Marker::changed_at) a higher one.
     ///
     /// # Errors
     /// As [`of_user`](Self::of_user).
@@ -118,9 +114,6 @@ impl TopicMemberships {
         texts: WantedTexts,
     ) -> BoxFuture<'a, Result<Vec<TopicMembership>, Error>> {
         Box::pin(async move {
-            if !self.control.allows(Version::MEMBERSHIPS) {
-                return Ok(Vec::new());
-            }
             let request = proto::TopicMembershipsRequest {
                 filter: Some(filter.to_string()),
                 after: after.to_owned(),
@@ -136,7 +129,7 @@ impl TopicMemberships {
             };
             let (mut all, mut unread) = (Vec::new(), Vec::from_iter(self.partitions.all()));
             // The partition of a chat knows where it has members. A local replica of it spares a round trip, if it is current.
-            if filter.is_exact() && self.control.allows(Version::MEMBERSHIP_DIRECTORY) {
+            if filter.is_exact() {
                 let own = partition_of(filter.as_str(), self.partitions.count());
                 let local = self.partitions.groups.partition(own);
                 let local = local.and_then(|it| {
@@ -159,7 +152,7 @@ impl TopicMemberships {
     }
 
     /// Lists up to `limit` memberships of a partition's users, after the one of this user and
-    /// filter. Empty names begin the list. They have both texts. It needs [`Version::DUMPS`].
+    /// filter. Empty names begin the list. They have both texts.
     ///
     /// # Errors
     /// As [`of_user`](Self::of_user).

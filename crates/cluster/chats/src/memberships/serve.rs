@@ -6,7 +6,7 @@ use magpie_partitions::proto;
 use magpie_partitions::query::{partition_id, replica, unavailable};
 use magpie_partitions::replica_task::outbox_drained;
 use magpie_state::partition::Backfill;
-use magpie_state::{Position, TopicMembership, Version};
+use magpie_state::{Position, TopicMembership};
 use tonic::Status;
 
 magpie_partitions::query!(batched TopicMembershipsRequest -> TopicMembershipsReply: topic_memberships, serve);
@@ -64,11 +64,7 @@ pub(super) async fn serve(
             .filter(|_| request.wants_erased_chats);
         let erased = erased.and_then(|it| Text::try_from(it).ok());
         proto::TopicMembershipsReply {
-            changes_upto: if state.version() >= Version::LIVE_CHATS {
-                request.at_least
-            } else {
-                0
-            },
+            changes_upto: request.at_least,
             erased_chats: erased
                 .iter()
                 .flat_map(|it| state.memberships().erased_chats(it))

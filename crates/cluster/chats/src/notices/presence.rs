@@ -24,8 +24,7 @@ impl ChatNotices {
         self.partitions.config.settings.get().chat_presence
     }
 
-    /// Whether each user is online. That is unknown for those without a connection while a node is silent, and not yet declared down. It needs
-    /// data format 6.
+    /// Whether each user is online. That is unknown for those without a connection while a node is silent, and not yet declared down.
     pub fn presence<'a>(&'a self, users: &'a [Text]) -> BoxFuture<'a, Vec<Option<bool>>> {
         Box::pin(async move {
             let began = Instant::now();

@@ -148,8 +148,6 @@ pub(super) struct Round {
     pub(super) bytes_max: usize,
     /// Whether quiet messages cause no events.
     pub(super) skips_quiet: bool,
-    /// Whether the data format has mentions.
-    pub(super) keeps_mentions: bool,
     /// The topics whose recipients are members.
     pub(super) member_filters: Vec<TopicFilter>,
     /// The messages of those topics were read from history up to here.
@@ -169,7 +167,6 @@ impl Round {
         Self {
             bytes_max: ROUND_BYTES_MAX,
             skips_quiet: false,
-            keeps_mentions: false,
             member_filters: Vec::new(),
             history_upto: Position::START,
             topics: BTreeMap::new(),
@@ -338,7 +335,7 @@ impl Round {
             for_sender: None,
             mentions: BTreeMap::new(),
         };
-        if self.keeps_mentions && summary.by_membership {
+        if summary.by_membership {
             self.add_mentions(&mut mentions, &summary, &publish.message);
         }
         summary.mentions = mentions;

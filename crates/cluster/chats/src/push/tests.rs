@@ -307,7 +307,6 @@ fn the_sender_of_the_newest_message_is_told_of_the_one_before() {
 fn round_of_mentions(lists: impl IntoIterator<Item = Vec<String>>) -> Round {
     let mut round = Round::new(4096, false);
     round.member_filters = vec!["chat/#".try_into().expect("a filter")];
-    round.keeps_mentions = true;
     for (position, users) in (1..).zip(lists) {
         round.add(Position(position), &mention("ann", users), NOW);
     }

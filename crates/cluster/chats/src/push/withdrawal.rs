@@ -106,7 +106,7 @@ impl Leader<'_> {
         position: Position,
     ) -> Option<()> {
         let id = MessageId::new(self.partition.0, position.0, self.push.control.mark());
-        let by_membership = matches(self.push.member_filters(), topic);
+        let by_membership = matches(&self.push.member_filters, topic);
         loop {
             let after = step.to.round.as_ref().map_or("", |it| it.client.0.as_str());
             let (names, is_complete) = match self.sent.as_ref()?.recipients(topic, position, after)

@@ -9,7 +9,7 @@ use magpie_backup::{Piece, Writer};
 use magpie_history::Span;
 use magpie_partitions::proto::{HistoryExportReply, HistoryExportRequest, HistorySeries};
 use magpie_state::partition::SinkProgress;
-use magpie_state::{NodeId, PartitionId, Version};
+use magpie_state::{NodeId, PartitionId};
 use magpie_task::Backoff;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -45,9 +45,6 @@ impl Export {
             series: Vec::new(),
             backups,
         };
-        if !this.backups.control.allows(Version::HISTORY) {
-            return Ok(this);
-        }
         for (partition, span) in spans {
             let listed = this.ask(partition, request(partition, None, span)).await?;
             if listed.awaited > 0 && !omits_history {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use magpie_backup::{Group, Header, Progress, Section, Writer};
 use magpie_history::Span;
-use magpie_state::{ClusterId, PartitionId, Position, Version};
+use magpie_state::{ClusterId, PartitionId, Position};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::history::Export;
@@ -44,7 +44,6 @@ impl Backups {
     /// # Errors
     /// [`BackupError::Refused`], [`BackupError::Unavailable`].
     pub fn part(&self, wanted: WantedPart) -> Result<HistoryPart, BackupError> {
-        self.check_parts()?;
         if self.control.state(|state| state.cluster()) != Some(wanted.cluster)
             || wanted.partition.0 >= self.partitions.count()
         {
@@ -63,14 +62,6 @@ impl Backups {
             wanted,
             _permit: permit,
         })
-    }
-
-    pub(super) fn check_parts(&self) -> Result<(), BackupError> {
-        let why = "a backup by partition needs data format 6: run `magpie ctl upgrade` once all nodes have this release";
-        self.control
-            .allows(Version::PARTITION_BACKUPS)
-            .then_some(())
-            .ok_or(BackupError::Refused(why))
     }
 }
 

@@ -53,11 +53,10 @@ impl Sources {
             let name = backups.control.name_of(node);
             match within(open_within, Link::open(backups, node)).await {
                 Ok(link) => sources.open.push(SourceClient { node, name, link }),
-                Err(status) => sources.absent.push(match status.code() {
-                    Code::AlreadyExists => return Err(BackupError::Busy(name)),
-                    Code::Unimplemented => format!("{name} runs a release without backups"),
-                    _ => format!("{name} does not answer"),
-                }),
+                Err(status) if status.code() == Code::AlreadyExists => {
+                    return Err(BackupError::Busy(name));
+                }
+                Err(_) => sources.absent.push(format!("{name} does not answer")),
             }
         }
         Ok(sources)

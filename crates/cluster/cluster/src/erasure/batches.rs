@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use magpie_archive::replica::Archive;
-use magpie_state::{Erasure, PartitionId, Version};
+use magpie_state::{Erasure, PartitionId};
 
 use super::Eraser;
 
@@ -29,9 +29,7 @@ impl Eraser {
             if end_ms != spread_ms
                 && self.has_erasures_in(spread_ms..end_ms, Erasure::names_messages)
             {
-                if self.control.allows(Version::MEMBERSHIP_FILES)
-                    && self.has_erasures_in(spread_ms..end_ms, |it| matches!(it, Erasure::Topic(_)))
-                {
+                if self.has_erasures_in(spread_ms..end_ms, |it| matches!(it, Erasure::Topic(_))) {
                     erasure = Erasure::FormerMembers;
                 } else if missing.is_empty() {
                     erasure = LEFTOVERS;
@@ -52,7 +50,7 @@ impl Eraser {
             magpie_task::tick(LOOK_FOR_EXPIRED_EVERY).await;
             let until_ms = config.expiry_period_at(self.partitions.clock.earlier());
             // Without an agreed time, both are 0.
-            if until_ms == done_ms || !self.control.allows(Version::EXPIRY_ERASURE) {
+            if until_ms == done_ms {
                 continue;
             }
             let (mut due, mut others): (Vec<_>, Vec<_>) = self

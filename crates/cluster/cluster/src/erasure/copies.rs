@@ -1,4 +1,4 @@
-//! Finds what is left of a message that history does not have under its id, and erases scheduled messages. It needs data format 6.
+//! Finds what is left of a message that history does not have under its id, and erases scheduled messages.
 //!
 //! A scheduled message has two ids: one while it waits, and one after its publication, which records the first.
 

@@ -19,7 +19,7 @@ use magpie_partitions::proto;
 use magpie_partitions::query::{QueryContext, partition_id, replica, unavailable};
 use magpie_partitions::replica_task::{Partition, outbox_drained, propose, rounds};
 use magpie_state::partition::{PartitionCommand, PartitionState};
-use magpie_state::{NodeId, PartitionId, Position, Version};
+use magpie_state::{NodeId, PartitionId, Position};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -155,14 +155,13 @@ impl Eraser {
             return None;
         }
         let now_ms = self.partitions.clock.later_ms();
-        let command = match self.control.allows(Version::ERASURE_RECORD) {
-            true if cleared < upto => PartitionCommand::DeferErasures {
+        let command = match cleared < upto {
+            true => PartitionCommand::DeferErasures {
                 upto,
                 cleared,
                 now_ms,
             },
-            true => PartitionCommand::CompleteErasures { upto, now_ms },
-            false => PartitionCommand::ForgetErasures { upto },
+            false => PartitionCommand::CompleteErasures { upto, now_ms },
         };
         propose(group, &command).await
     }
@@ -210,7 +209,7 @@ pub(crate) async fn completed_by(
                 node,
                 reply.map(|it| Erased {
                     recent: it.completed,
-                    old: it.completed_old.unwrap_or(it.completed),
+                    old: it.completed_old(),
                 }),
             )
         })

@@ -13,7 +13,7 @@ use magpie_archive::HistorySelection;
 use magpie_codec::{
     ERASED_PROPERTY, Message, MessageId, MessageProperties, QUIET_PROPERTY, Text, TopicName,
 };
-use magpie_state::{Erasure, PartitionId, Position, Publish, Record, Version, name_digest};
+use magpie_state::{Erasure, PartitionId, Position, Publish, Record, name_digest};
 use tokio::time::timeout;
 
 use super::Eraser;
@@ -95,9 +95,7 @@ impl Eraser {
     pub(super) async fn topics_of(&self, erasure: &Erasure) -> Result<Vec<TopicName>, Error> {
         Ok(match erasure {
             Erasure::Message(topic, _) | Erasure::Topic(topic) => vec![topic.clone()],
-            Erasure::Sender(user) if self.control.allows(Version::ERASURE_NOTICES) => {
-                self.memberships.erased_chats(user).await?
-            }
+            Erasure::Sender(user) => self.memberships.erased_chats(user).await?,
             _ => Vec::new(),
         })
     }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures::future::{BoxFuture, try_join_all};
 use magpie_partitions::proto;
-use magpie_state::{PartitionId, Position, RecordedErasure, Version};
+use magpie_state::{PartitionId, Position, RecordedErasure};
 
 use super::Eraser;
 use crate::Error;
@@ -32,13 +32,9 @@ impl Eraser {
     /// Reads a page of the pending and the recorded erasures. One that is completed while the pages are read may appear in both forms.
     ///
     /// # Errors
-    /// [`Error::Refused`] before data format 5; [`Error::NotProposed`] if a partition does not respond.
+    /// [`Error::NotProposed`] if a partition does not respond.
     pub fn record(&self, mut cursor: RecordCursor) -> BoxFuture<'_, Result<RecordPage, Error>> {
         Box::pin(async move {
-            if !self.control.allows(Version::ERASURE_RECORD) {
-                let why = "the record of erasures needs data format 5: run `magpie ctl upgrade` once all nodes have this release";
-                return Err(Error::Refused(why.to_owned()));
-            }
             loop {
                 let RecordCursor { partition, after } = cursor;
                 let request = proto::ErasureRecordRequest {

@@ -55,14 +55,12 @@ impl Eraser {
     /// Erases messages. When this returns, no node returns or sends them any more, and the notices are published. They leave the disks within `erase_within`.
     ///
     /// # Errors
-    /// [`Error::Refused`] before data format 4. After any other error, the erasure may be partly in force; repeating it is safe.
+    /// After any error, the erasure may be partly in force; repeating it is safe.
     pub fn erase(&self, mut erasure: Erasure) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            self.check_format()?;
             let settings = self.partitions.config.settings.get();
             if let Erasure::Message(topic, position) = &mut erasure
                 && (settings.delayed || settings.is_provisional)
-                && self.control.allows(Version::SCHEDULED_DELETES)
             {
                 *position = match self.resolve_scheduled(topic, *position).await {
                     // An erasure must not wait for a restore.
@@ -138,7 +136,6 @@ impl Eraser {
     /// As [`erase`](Self::erase).
     pub fn flush(&self, within: Duration) -> BoxFuture<'_, Result<Vec<PendingErasures>, Error>> {
         Box::pin(async move {
-            self.check_format()?;
             let deadline = magpie_task::deadline(Instant::now(), within);
             let partitions = Vec::from_iter(self.partitions.all());
             // An erasure passes two outboxes on its way to the dead letter of a push event.
@@ -147,7 +144,7 @@ impl Eraser {
             }
             let flush = Erasure::Leftovers { is_urgent: true };
             let until_ms = self.partitions.clock.earlier().ms();
-            if self.control.allows(Version::EXPIRY_ERASURE) && until_ms > 0 {
+            if until_ms > 0 {
                 self.commit_erasure(&partitions, &Erasure::Expired { until_ms }, until_ms)
                     .await?;
             }
@@ -158,7 +155,7 @@ impl Eraser {
             loop {
                 magpie_task::tick(LOOK_EVERY).await;
                 let mut reports = self.erasure_reports(true).await?;
-                reports.retain(|it| it.status.cleared.unwrap_or(it.status.forgotten) < target(it));
+                reports.retain(|it| it.status.cleared() < target(it));
                 let mut reachable = self.members.reachable_others();
                 reachable.push(self.partitions.local.node);
                 let is_stuck = |it: &Report| {
@@ -178,12 +175,7 @@ impl Eraser {
     /// # Errors
     /// [`Error::NotProposed`] if a partition does not respond.
     pub fn pending(&self) -> BoxFuture<'_, Result<Vec<PendingErasures>, Error>> {
-        Box::pin(async move {
-            match self.control.allows(Version::ERASURE) {
-                true => Ok(self.pending_of(self.erasure_reports(false).await?)),
-                false => Ok(Vec::new()),
-            }
-        })
+        Box::pin(async move { Ok(self.pending_of(self.erasure_reports(false).await?)) })
     }
 
     /// Whether a partition that this node leads has an erasure that has passed its deadline.
@@ -208,10 +200,7 @@ impl Eraser {
     /// The same for the old history of erased topics and users.
     #[must_use]
     pub fn erase_old_within(&self) -> Duration {
-        match self.control.allows(Version::DEFERRED_ERASURES) {
-            true => self.partitions.config.old_erasure_deadline(),
-            false => self.erase_within(),
-        }
+        self.partitions.config.old_erasure_deadline()
     }
 
     /// Whether, and why, a message in memory was erased since it was read. Check it before sending the message to a client.
@@ -275,18 +264,6 @@ impl Eraser {
         Ok(())
     }
 
-    /// Checks that the cluster can erase messages.
-    ///
-    /// # Errors
-    /// [`Error::Refused`] before data format 4.
-    pub fn check_format(&self) -> Result<(), Error> {
-        let why = "erasing messages needs data format 4: run `magpie ctl upgrade` once all nodes have this version";
-        let is_allowed = self.control.allows(Version::ERASURE);
-        is_allowed
-            .then_some(())
-            .ok_or_else(|| Error::Refused(why.to_owned()))
-    }
-
     /// Returns its position in each of the partitions.
     pub(super) async fn commit_erasure(
         &self,
@@ -335,8 +312,7 @@ impl Eraser {
     /// published after the erasure.
     async fn forget_connections(&self, user: &Text) -> Result<(), Error> {
         let settings = self.partitions.config.settings.get();
-        let may_have_events = settings.connection_events || settings.is_provisional;
-        if !may_have_events || !self.control.allows(Version::CONNECTION_EVENTS) {
+        if !settings.connection_events && !settings.is_provisional {
             return Ok(());
         }
         let records = &[Record::from(ConnectionRecord::Forget(user.clone()))];
@@ -368,12 +344,9 @@ impl Eraser {
     }
 
     fn is_overdue(&self, status: &proto::ErasureStatusReply) -> bool {
-        let oldest_open_ms = status
-            .cleared
-            .map_or(status.oldest_ms, |_| status.oldest_open_ms);
         self.partitions.config.erasure_overdue_ms(
             status.oldest_ms,
-            oldest_open_ms,
+            status.oldest_open_ms,
             &self.partitions.clock,
         ) > 0
     }
@@ -383,11 +356,12 @@ impl Eraser {
         let report = |partition| async move {
             let status = self.erasure_status(partition, false).await?;
             let awaits_old = is_flush || self.is_overdue(&status);
-            let is_open = status.released
-                > status
-                    .cleared
-                    .filter(|_| awaits_old)
-                    .unwrap_or(status.forgotten);
+            let done = if awaits_old {
+                status.cleared()
+            } else {
+                status.forgotten
+            };
+            let is_open = status.released > done;
             let members = if is_open { &status.members[..] } else { &[] };
             let members: Vec<_> = members.iter().copied().map(NodeId).collect();
             let mut completed =
@@ -419,7 +393,7 @@ impl Eraser {
                 count: it.status.pending,
                 oldest_ms,
                 is_overdue: self.is_overdue(&it.status),
-                is_deferred: it.status.cleared.is_some() && it.status.oldest_open_ms.is_none(),
+                is_deferred: it.status.oldest_open_ms.is_none(),
                 waiting_for: it.lagging.iter().map(name).collect(),
             })
         });

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, try_join_all};
 use magpie_codec::{MessageId, Text};
 use magpie_partitions::interface::message_id::position_of;
-use magpie_state::{PartitionId, ScheduleLimits, ScheduleRecord, ScheduleSize, Version};
+use magpie_state::{PartitionId, ScheduleLimits, ScheduleRecord, ScheduleSize};
 
 use super::Scheduler;
 use crate::scheduled::list;
@@ -44,7 +44,7 @@ impl Scheduler {
         &'a self,
         query: &'a ScheduledQuery,
     ) -> BoxFuture<'a, Result<ScheduledPage, Error>> {
-        let mut partitions = self.scheduling_partitions();
+        let mut partitions = Vec::from_iter(self.partitions.all());
         partitions.retain(|it| {
             query
                 .topic
@@ -59,7 +59,7 @@ impl Scheduler {
     /// # Errors
     /// As [`list`](Self::list).
     pub fn count_of<'a>(&'a self, user: &'a str) -> BoxFuture<'a, Result<u64, Error>> {
-        let partitions = self.scheduling_partitions();
+        let partitions = Vec::from_iter(self.partitions.all());
         Box::pin(list::count(self.partitions.reading(), partitions, user))
     }
 
@@ -69,7 +69,7 @@ impl Scheduler {
     /// [`Error::NotProposed`]; [`Error::Unknown`], after which it may be cancelled.
     pub fn cancel(&self, id: MessageId) -> BoxFuture<'_, Result<bool, Error>> {
         // After a restore to more partitions, several accept the id.
-        let places = self.scheduling_partitions().into_iter().filter_map(|it| {
+        let places = self.partitions.all().filter_map(|it| {
             position_of(id, Some(it), (self.control.mark(), self.partitions.count())).ok()
         });
         Box::pin(
@@ -87,20 +87,11 @@ impl Scheduler {
     /// As [`cancel`](Self::cancel).
     pub fn cancel_all_of(&self, user: &Text) -> BoxFuture<'_, Result<(), Error>> {
         let records = self
-            .scheduling_partitions()
-            .into_iter()
+            .partitions
+            .all()
             .map(|it| (it, ScheduleRecord::CancelUser(user.clone())))
             .collect();
         Box::pin(async move { self.change_schedules(records).await.map(drop) })
-    }
-
-    /// No partition has a schedule before data format 5.
-    fn scheduling_partitions(&self) -> Vec<PartitionId> {
-        if self.control.allows(Version::SCHEDULED_MESSAGES) {
-            Vec::from_iter(self.partitions.all())
-        } else {
-            Vec::new()
-        }
     }
 
     /// Returns whether a partition has accepted its record.

@@ -107,7 +107,7 @@ service! {
     }
 
     async fn batch(&self, request: Request<proto::BatchRequest>) -> Result<Response<Self::BatchStream>, Status> {
-        let proto::BatchRequest { queries, takes_others } = request.into_inner();
+        let queries = request.into_inner().queries;
         if queries.len() > BATCH_QUERIES_MAX {
             return Err(Status::invalid_argument("too many queries"));
         }
@@ -119,10 +119,7 @@ service! {
             }
         });
         let results = FuturesUnordered::from_iter(results);
-        if takes_others {
-            return Ok(Response::new(combine_results(results).map(Ok).boxed()));
-        }
-        Ok(Response::new(results.map(Ok).boxed()))
+        Ok(Response::new(combine_results(results).map(Ok).boxed()))
     }
 
     async fn append(

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use magpie_access::{Action, Change, Effect, Rule, Who};
-use magpie_codec::Text;
 use magpie_delivery::tail::Feeds;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::stream::{Done, Records};
@@ -10,8 +9,8 @@ use magpie_raft::{Observer as _, ProposeError, RaftGroup};
 use magpie_state::control::ControlCommand;
 use magpie_state::partition::{Append, PartitionCommand};
 use magpie_state::{
-    EncodedRecords, Epoch, Incarnation, NodeId, NodeIncarnation, PartitionId, Record, StateMachine,
-    Version,
+    EncodedRecords, Epoch, Incarnation, LossRecord, NodeId, NodeIncarnation, PartitionId,
+    StateMachine, Version,
 };
 
 use crate::Error;
@@ -36,25 +35,22 @@ async fn log_of(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn control_commands_that_are_too_new_are_refused() {
-    let nodes = nodes_with(1, |config| config.newest = Version(4)).await;
+    let nodes = nodes_with(1, |config| config.newest = Version(8)).await;
     let control = &nodes[0].cluster.control;
-    let add = |who| {
-        let (effect, action, pattern) = (Effect::Allow, Action::History, "a".try_into().unwrap());
-        let rule = Rule {
-            effect,
-            action,
-            who,
-            pattern,
-        };
-        ControlCommand::Access(Change::AddRule { rule })
+    let rule = Rule {
+        effect: Effect::Allow,
+        action: Action::History,
+        who: Who::Everybody,
+        pattern: "a".try_into().unwrap(),
     };
-    let (old, new) = (add(Who::Everybody), add(Who::UserPrefix("a".into())));
+    let old = ControlCommand::Access(Change::AddRule { rule });
+    let new = ControlCommand::Access(Change::LiftLowestIat);
     control.propose(old.clone()).await.unwrap();
     let Err(Error::TooNew(unmet)) = control.propose(new.clone()).await else {
         panic!("the command was not refused");
     };
-    let why = "a rule for a prefix needs data format 5: run `magpie ctl upgrade` once all nodes have this release";
-    assert_eq!((&*unmet.to_string(), unmet.field), (why, Some("prefix")));
+    let why = "lifting a revocation needs data format 9: run `magpie ctl upgrade` once all nodes have this release";
+    assert_eq!((&*unmet.to_string(), unmet.field), (why, None));
     // The leader may only lag behind the node that has forwarded it, so it gives no answer, and that node retries.
     assert!(control.propose_here(new.encode()).await.answer.is_empty());
     let groups = &nodes[0].cluster.partitions.groups;
@@ -64,32 +60,32 @@ async fn control_commands_that_are_too_new_are_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partition_commands_and_records_that_are_too_new_are_refused() {
-    let nodes = nodes_with(1, |config| config.newest = Version(3)).await;
+    let nodes = nodes_with(1, |config| config.newest = Version(8)).await;
     let cluster = &nodes[0].cluster;
     let stream = cluster.partitions.stream(PartitionId(0));
     let group = cluster.partitions.groups.partition(PartitionId(0)).unwrap();
     let raise = |to| PartitionCommand::RaiseVersion { to }.encode();
-    let expire = PartitionCommand::ExpireRetained { now_ms: 1 }.encode();
-    for command in [expire, raise(Version(4))] {
+    let flag = PartitionCommand::FlagLoss { topics: Vec::new() }.encode();
+    for command in [flag, raise(Version(9))] {
         let refusal = group.propose(command).await.unwrap_err();
-        assert!(matches!(refusal, ProposeError::TooNew(Version(4))));
+        assert!(matches!(refusal, ProposeError::TooNew(Version(9))));
     }
-    let alive = stream.commit(&[Record::NodeAlive { at_ms: 1 }]).await;
-    assert_eq!(alive, Ok(Done::NotProposed));
-    for sender in [Some(Text::from_static("ann")), None] {
-        let (mut records, mut message) = (EncodedRecords::default(), message("a", "b"));
-        message.sender.clone_from(&sender);
-        records.push_publish(&head(&client("phone"), Epoch(1)), &message);
-        let done = stream.commit_records(Records::new(records, None)).await;
-        assert_eq!(done == Ok(Done::NotProposed), sender.is_some());
-    }
+    let loss = LossRecord::Session {
+        client: client("phone"),
+        session: Epoch(1),
+    };
+    assert_eq!(stream.commit(&[loss.into()]).await, Ok(Done::NotProposed));
+    let mut records = EncodedRecords::default();
+    records.push_publish(&head(&client("phone"), Epoch(1)), &message("a", "b"));
+    let done = stream.commit_records(Records::new(records, None)).await;
+    assert!(matches!(done, Ok(Done::Taken { .. })));
     let mut records = Vec::new();
-    for entry in log_of(&cluster.partitions.groups, &group, raise(Version(3))).await {
+    for entry in log_of(&cluster.partitions.groups, &group, raise(Version(8))).await {
         match PartitionCommand::decode(&entry).unwrap() {
             PartitionCommand::Append(batch) => {
                 records.extend(batch.records().map(|it| it.version()))
             }
-            command => assert!(command.version() <= Version(3), "{command:?}"),
+            command => assert!(command.version() <= Version(8), "{command:?}"),
         }
     }
     assert_eq!(records, [Version::FIRST]);
@@ -98,12 +94,12 @@ async fn partition_commands_and_records_that_are_too_new_are_refused() {
     let format = cluster.control.format();
     while format.get() != Version::FIRST {
         format.set(Version::FIRST);
-        group.propose(raise(Version(3))).await.unwrap();
+        group.propose(raise(Version(8))).await.unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_without_a_subscriber_waits_for_a_commit_only_before_the_sixth_format() {
+async fn a_follower_without_a_subscriber_does_not_wait_for_a_commit() {
     let mut records = EncodedRecords::default();
     records.push_publish(&head(&client("phone"), Epoch(1)), &message("a", "b"));
     let incarnation = Incarnation {
@@ -120,10 +116,8 @@ async fn a_follower_without_a_subscriber_waits_for_a_commit_only_before_the_sixt
         count: records.count(),
         records: records.into_bytes(),
     });
-    for (format, is_awaited) in [(Version(5), true), (Version(6), false)] {
-        let nodes = nodes_with(1, |config| config.newest = format).await;
-        let feed = Feeds::new(&crate::Config::default())
-            .restart(PartitionId(0), &nodes[0].cluster.partitions.groups);
-        assert_eq!(feed.is_awaited_on(NodeId(2), &append.encode()), is_awaited);
-    }
+    let nodes = nodes_with(1, |_| {}).await;
+    let feed = Feeds::new(&crate::Config::default())
+        .restart(PartitionId(0), &nodes[0].cluster.partitions.groups);
+    assert!(!feed.is_awaited_on(NodeId(2), &append.encode()));
 }

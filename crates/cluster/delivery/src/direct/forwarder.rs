@@ -164,11 +164,8 @@ impl Forwarder {
     /// Chooses another reachable node for a message that this node's members cannot take. Each node is tried once, so outdated routes cannot
     /// make a message circulate.
     ///
-    /// The caller passes the result to [`forward`](Self::forward). Returns `None` if no node is left to try, or before data format 4.
+    /// The caller passes the result to [`forward`](Self::forward). Returns `None` if no node is left to try.
     pub fn redirect_share(&self, share: &ShareTarget, topic: &TopicName) -> Option<ShareTarget> {
-        if !self.control.allows(Version::SHARE_REDIRECTS) {
-            return None;
-        }
         let mut chosen = None;
         self.control.state(|state| {
             let is_candidate = |node| {

@@ -17,7 +17,7 @@ use magpie_partitions::{Config, Partitions, proto};
 use magpie_router::IN_ORDER;
 use magpie_rpc::{Channels, Purpose};
 use magpie_state::control::{ControlAnswer, ControlCommand, ControlState, RouteChange};
-use magpie_state::{NodeId, NodeIncarnation, Version};
+use magpie_state::{NodeId, NodeIncarnation};
 use magpie_task::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -126,11 +126,8 @@ impl Routes {
     }
 
     /// Announces that a share group, which has a member here, keeps each topic on one member.
-    /// Returns a ticket for [`visible`](Self::visible). It has no effect before data format 8.
+    /// Returns a ticket for [`visible`](Self::visible).
     pub(crate) fn keep_in_order(&self, filter: &TopicFilter) -> u64 {
-        if !self.inner.control.allows(Version::ORDERED_ROUTES) {
-            return 0;
-        }
         let ticket = self.inner.table.lock().keep_in_order(filter);
         self.inner.more.notify_one();
         ticket

@@ -139,12 +139,6 @@ impl UndeliveredQuery<'_> {
                     claims.add(Position(claim.above), &claim.user, claim.is_backend);
                 }
             }
-            // Release 0.5.0 names no users, so its sessions count as anonymous.
-            for (claims, above) in all[from..].iter_mut().zip(&reply.above) {
-                if reply.claims.is_empty() && *above != NOBODY {
-                    claims.add(Position(*above), "", false);
-                }
-            }
         };
         let asked = Vec::from_iter(0..self.partitions);
         self.ask_leaders(&asked, request, topics, merge).await?;

@@ -3,30 +3,24 @@
 
 use std::time::Duration;
 
-use magpie_control::ControlGroup;
 use magpie_partitions::Clock;
 use magpie_partitions::replica_task::{Partition, propose};
+use magpie_state::PartitionId;
 use magpie_state::partition::PartitionCommand;
-use magpie_state::{PartitionId, Version};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Removes expired retained messages during one term.
-pub(crate) async fn lead(
-    (control, clock): (ControlGroup, Clock),
-    _: PartitionId,
-    group: Partition,
-) {
+pub(crate) async fn lead(clock: Clock, _: PartitionId, group: Partition) {
     loop {
         group
             .until(|it| it.retained().next_expiry_ms().is_some())
             .await;
         magpie_task::tick(LOOK_EVERY).await;
         let now_ms = clock.earlier().ms();
-        while control.allows(Version::RETAINED_EXPIRY)
-            && group
-                .with_state(|it| it.retained().next_expiry_ms())
-                .is_some_and(|at| at <= now_ms)
+        while group
+            .with_state(|it| it.retained().next_expiry_ms())
+            .is_some_and(|at| at <= now_ms)
         {
             let command = PartitionCommand::ExpireRetained { now_ms };
             if propose(&group, &command).await.is_none() {

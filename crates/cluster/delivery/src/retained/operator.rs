@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
 use magpie_partitions::Error;
-use magpie_state::{LogMessage, PartitionId, Publish, Reach, Record, Version};
+use magpie_state::{LogMessage, PartitionId, Publish, Reach, Record};
 
 use super::Retained;
 
@@ -100,8 +100,7 @@ impl Retained {
         })
     }
 
-    /// Removes the retained message of a topic if `owner` published it, and returns whether it did. Before data format 4, the partition cannot
-    /// check the owner, and removes whichever message it has.
+    /// Removes the retained message of a topic if `owner` published it, and returns whether it did.
     ///
     /// # Errors
     /// As [`clear`](Self::clear).
@@ -111,9 +110,6 @@ impl Retained {
         owner: &'a Text,
     ) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(async move {
-            if !self.control.allows(Version::ERASURE) {
-                return self.clear(topic).await.map(|()| true);
-            }
             let record = Record::EraseRetained {
                 topic: topic.clone(),
                 owner: owner.clone(),

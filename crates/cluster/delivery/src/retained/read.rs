@@ -26,8 +26,6 @@ const PAGE_BYTES: usize = 1 << 20;
 const LOCAL_WITHIN: Duration = Duration::from_millis(200);
 /// How long the leader gets to apply the index and respond.
 const APPLIED_WITHIN: Duration = Duration::from_secs(2);
-/// The filter of a request that only tests others. An older release reads a page for it.
-const PLACEHOLDER: &str = "$none";
 /// Filters of more bytes than this are not sent to the leader to be tested.
 const TESTED_BYTES_MAX: usize = 256 << 10;
 
@@ -112,7 +110,6 @@ pub(crate) async fn has_none(
     }
     let request = proto::RetainedRequest {
         partition: u32::from(partition.0),
-        filter: PLACEHOLDER.to_owned(),
         at_least,
         tested: texts().map(str::to_owned).collect(),
         ..Default::default()

@@ -13,7 +13,7 @@ use magpie_rpc::Channels;
 use magpie_state::{NodeId, PartitionId};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
-use tonic::{Code, Request};
+use tonic::Request;
 
 use crate::direct::rounds::Rounds;
 
@@ -140,14 +140,7 @@ async fn call(
         filters: filters.iter().map(|it| it.as_str().to_owned()).collect(),
     });
     request.set_timeout(within);
-    let indexes = match timeout(within, client.settle_retained(request))
-        .await
-        .ok()?
-    {
-        Ok(reply) => reply.into_inner().indexes,
-        // An older release lacks this call, and is not waited for.
-        Err(status) if status.code() == Code::Unimplemented => Vec::new(),
-        Err(_) => return None,
-    };
+    let reply = timeout(within, client.settle_retained(request)).await;
+    let indexes = reply.ok()?.ok()?.into_inner().indexes;
     Some(Arc::new(partitions.iter().copied().zip(indexes).collect()))
 }

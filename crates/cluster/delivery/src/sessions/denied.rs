@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use magpie_access::{Effect, Policy, Subject, Who};
 use magpie_codec::{QoS, Text};
-use magpie_control::{Access, ControlGroup};
+use magpie_control::Access;
 use magpie_partitions::Partitions;
 use magpie_partitions::replica_task::Partition;
 use magpie_state::partition::{PartitionState, StoredSession};
-use magpie_state::{ClientId, PartitionId, Record, StoredSubscription, Version};
+use magpie_state::{ClientId, PartitionId, Record, StoredSubscription};
 
 use crate::queued::Queued;
 
@@ -22,7 +22,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Checks a partition during one term.
 pub(crate) async fn lead(
-    (partitions, control, access, queued): (Partitions, ControlGroup, Access, Queued),
+    (partitions, access, queued): (Partitions, Access, Queued),
     partition: PartitionId,
     group: Partition,
 ) {
@@ -37,7 +37,7 @@ pub(crate) async fn lead(
                 denied_names(&policy).next().is_some(),
             );
         }
-        if has_named.1 && control.allows(Version::SERVER_SUBSCRIPTIONS) {
+        if has_named.1 {
             for (client, session, subscriptions) in suspensions(&group, &policy) {
                 let incarnation = session.session;
                 let loss = queued.loss_by_suspension(&client, session, &subscriptions);

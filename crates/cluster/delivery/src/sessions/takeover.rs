@@ -23,7 +23,7 @@
 //!   CONNACK
 //! ```
 //!
-//! The new node may fail in between. So from data format 5 on, the partition remembers a superseded connection until it has detached, and
+//! The new node may fail in between. So the partition remembers a superseded connection until it has detached, and
 //! each later attach ends it too. If none follows, the partition's leader does (`abandoned`).
 //!
 //! An attachment outlives its connection until nothing that the connection submitted can still commit (`detaching`). Otherwise a newer
@@ -634,7 +634,7 @@ impl Takeover {
             fenced,
             incarnation,
         } = request;
-        if incarnation.is_some_and(|it| it != self.inner.partitions.local.incarnation.counter) {
+        if incarnation != Some(self.inner.partitions.local.incarnation.counter) {
             // The last batches of an earlier incarnation may still commit, so this one cannot confirm.
             return Ok(SupersedeResult::default().into());
         }

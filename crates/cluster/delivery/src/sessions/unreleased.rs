@@ -6,11 +6,10 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use magpie_codec::{PacketId, Text};
 use magpie_partitions::groups::Groups;
-use magpie_partitions::query::{Query, here_or_leader, partition_id, replica, unavailable};
+use magpie_partitions::query::{here_or_leader, partition_id, replica, unavailable};
 use magpie_partitions::{Error, Partitions, proto};
-use magpie_rpc::PeerChannel;
 use magpie_state::{ClientId, PartitionId};
-use tonic::{Code, Request, Response, Status};
+use tonic::Status;
 
 /// How long the local replica gets to catch up before the leader is asked.
 const LOCAL_WITHIN: Duration = Duration::from_millis(200);
@@ -19,14 +18,13 @@ const LOCAL_WITHIN: Duration = Duration::from_millis(200);
 pub(crate) async fn read(
     partitions: &Partitions,
     client: &ClientId,
-) -> Result<Vec<(Option<PacketId>, PartitionId)>, Error> {
+) -> Result<Vec<(PacketId, PartitionId)>, Error> {
     let reads = Vec::from_iter(partitions.all().map(|it| read_one(partitions, it, client)));
     let mut unreleased = Vec::new();
     for (partition, reply) in (0..).map(PartitionId).zip(try_join_all(reads).await?) {
         let numbers = reply.packet_ids.into_iter();
         let ids = numbers.filter_map(|it| PacketId::new(u16::try_from(it).ok()?));
-        unreleased.extend(ids.map(|id| (Some(id), partition)));
-        unreleased.extend((!reply.is_listed).then_some((None, partition)));
+        unreleased.extend(ids.map(|id| (id, partition)));
     }
     Ok(unreleased)
 }
@@ -51,34 +49,21 @@ async fn read_one(
     here_or_leader(context, here, leader, too_late).await
 }
 
-impl Query<super::Sessions> for proto::UnreleasedRequest {
-    type Answer = proto::UnreleasedReply;
+magpie_partitions::query!(UnreleasedRequest -> UnreleasedReply: unreleased, serve);
 
-    async fn send(
-        request: Request<Self>,
-        to: PeerChannel,
-    ) -> Result<Response<Self::Answer>, Status> {
-        let mut partitions = proto::partitions_client::PartitionsClient::new(to);
-        match partitions.unreleased(request).await {
-            // Release 0.3.0 lacks the call.
-            Err(status) if status.code() == Code::Unimplemented => {
-                Ok(Response::new(proto::UnreleasedReply::default()))
-            }
-            result => result,
-        }
-    }
-
-    /// The caller bounds the wait.
-    async fn answer(self, groups: &Groups) -> Result<Self::Answer, Status> {
-        let client =
-            Text::try_from(self.client).map_err(|_| Status::invalid_argument("not a client id"))?;
-        let group = replica(groups, partition_id(self.partition)?)?;
-        let applied = group.wait_applied(self.at_least).await;
-        applied.map_err(unavailable)?;
-        let ids = group.with_state(|state| state.unreleased(&ClientId(client)));
-        Ok(proto::UnreleasedReply {
-            packet_ids: ids.iter().map(|id| u32::from(id.number())).collect(),
-            is_listed: true,
-        })
-    }
+/// The caller bounds the wait.
+async fn serve(
+    groups: &Groups,
+    request: proto::UnreleasedRequest,
+) -> Result<proto::UnreleasedReply, Status> {
+    let client =
+        Text::try_from(request.client).map_err(|_| Status::invalid_argument("not a client id"))?;
+    let group = replica(groups, partition_id(request.partition)?)?;
+    let applied = group.wait_applied(request.at_least).await;
+    applied.map_err(unavailable)?;
+    let ids = group.with_state(|state| state.unreleased(&ClientId(client)));
+    Ok(proto::UnreleasedReply {
+        packet_ids: ids.iter().map(|id| u32::from(id.number())).collect(),
+        is_listed: true,
+    })
 }

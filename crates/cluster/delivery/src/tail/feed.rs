@@ -16,7 +16,7 @@ use magpie_partitions::replica_task::Partition;
 use magpie_raft::{Observer, RaftGroup, RawAccess};
 use magpie_state::control::ControlState;
 use magpie_state::partition::{AppendAnswer, PartitionAnswer, PartitionState};
-use magpie_state::{LogMessage, NodeId, PartitionId, Position, Version};
+use magpie_state::{LogMessage, NodeId, PartitionId, Position};
 use parking_lot::Mutex;
 
 use super::entry::{self, Entry, Refused};
@@ -131,11 +131,8 @@ impl Observer<PartitionState> for Feed {
         self.clear(to_index + 1);
     }
 
-    /// Releases before data format 6 count queued messages without a read index, so they need every commit at once.
     fn is_awaited_on(&self, follower: NodeId, command: &Bytes) -> bool {
-        let is_new = |state: &ControlState| state.version() >= Version::LAZY_COMMITS;
-        let control = self.control.get().filter(|it| it.with_state(is_new));
-        control.is_none_or(|control| {
+        self.control.get().is_none_or(|control| {
             entry::is_awaited(command, |topic| {
                 control.with_state(|state| state.routes().nodes_for(topic).contains(&follower))
             })

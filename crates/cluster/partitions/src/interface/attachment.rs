@@ -20,7 +20,7 @@ pub struct Attach {
     /// The client's authenticated user name. Other users then cannot attach to the session.
     pub owner: Option<Text>,
     /// Whether the client id is reserved for `owner`, so that the attach ends any other user's
-    /// session. Before data format 8, this has no effect.
+    /// session.
     pub replaces_foreign: bool,
     /// This user's cluster-wide session limit; 0 means unlimited. `None` uses the configured limit.
     pub user_sessions_max: Option<u32>,
@@ -54,7 +54,7 @@ pub struct Detach {
     pub session_expiry_s: Option<u32>,
     /// The session's final progress, if the connection knows all of it.
     pub last: Option<Box<SessionProgress>>,
-    /// When the client sent its last packet, in Unix milliseconds. Set it only if the cluster allows data format 4.
+    /// When the client sent its last packet, in Unix milliseconds.
     pub last_seen_ms: Option<u64>,
 }
 

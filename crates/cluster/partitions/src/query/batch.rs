@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
-use tonic::Code;
 
 use crate::proto;
 use crate::proto::partitions_client::PartitionsClient;
@@ -41,7 +40,7 @@ struct Waiting {
 /// The outcome of a query that has not failed.
 pub(super) enum Batched {
     Answered(Bytes),
-    /// The caller must send it: it is large, it has no company, or the node's release takes no batches.
+    /// The caller must send it: it is large, or it has no company.
     Alone,
 }
 
@@ -112,34 +111,35 @@ async fn call(channel: PeerChannel, waiting: Vec<Waiting>) {
             .unwrap_or(0)
             .into(),
     );
-    let is_sent = queries.len() > 1 && {
-        super::count_call();
-        let calling = async {
-            let mut client =
-                PartitionsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-            let mut results = client
-                .batch(proto::BatchRequest {
-                    queries,
-                    takes_others: true,
-                })
-                .await?
-                .into_inner();
-            while let Some(mut first) = results.message().await? {
-                let others = std::mem::take(&mut first.others);
-                for proto::BatchResult { number, reply, .. } in others.into_iter().chain([first]) {
-                    let reply_to = replies.get_mut(number as usize).and_then(Option::take);
-                    // The caller may have stopped waiting.
-                    let _ = reply_to
-                        .zip(reply)
-                        .map(|(to, reply)| to.send(Batched::Answered(reply)));
-                }
-            }
-            Ok::<_, tonic::Status>(())
-        };
-        let result = tokio::time::timeout(within, calling).await;
-        !matches!(result, Ok(Err(status)) if status.code() == Code::Unimplemented)
-    };
-    for reply_to in replies.into_iter().flatten().filter(|_| !is_sent) {
-        let _ = reply_to.send(Batched::Alone);
+    if queries.len() == 1 {
+        for reply_to in replies.into_iter().flatten() {
+            let _ = reply_to.send(Batched::Alone);
+        }
+        return;
     }
+    super::count_call();
+    let calling = async {
+        let mut client =
+            PartitionsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let mut results = client
+            .batch(proto::BatchRequest {
+                queries,
+                takes_others: true,
+            })
+            .await?
+            .into_inner();
+        while let Some(mut first) = results.message().await? {
+            let others = std::mem::take(&mut first.others);
+            for proto::BatchResult { number, reply, .. } in others.into_iter().chain([first]) {
+                let reply_to = replies.get_mut(number as usize).and_then(Option::take);
+                // The caller may have stopped waiting.
+                let _ = reply_to
+                    .zip(reply)
+                    .map(|(to, reply)| to.send(Batched::Answered(reply)));
+            }
+        }
+        Ok::<_, tonic::Status>(())
+    };
+    // The queries that have no result by then fail.
+    let _ = tokio::time::timeout(within, calling).await;
 }

@@ -101,7 +101,6 @@ fn the_stored_form_never_changes_and_only_it_has_the_secrets() {
         "client_certificate": false, "content_type": "cloudevents", "compression": null, "topic_prefix": null, "username": null, "mqtt_version": null, "rate": null,
         "pause_senders": null,
     });
-    assert!(!destination.needs_format_5());
     assert_eq!(json!(destination.redacted()), redacted);
     let unreadable = Destination::from_bytes(br#"{"batch":"hunter2"}"#).unwrap_err();
     let shown = format!("{destination:?} {:?} {unreadable}", destination.sasl);
@@ -114,11 +113,4 @@ fn the_fields_of_format_5_keep_their_stored_form() {
     let destination = Destination::from_bytes(stored.as_bytes()).unwrap();
     assert_eq!(destination.to_bytes(), stored.as_bytes());
     assert!(!format!("{destination:?}").contains("hunter2"));
-    for newer in [
-        json!({"url": MQTT}),
-        json!({"url": HTTP, "content_type": "json"}),
-        json!({"url": KAFKA, "compression": "gzip"}),
-    ] {
-        assert!(parse(newer).needs_format_5());
-    }
 }

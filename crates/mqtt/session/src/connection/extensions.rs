@@ -45,13 +45,6 @@ impl Connection {
         }
     }
 
-    /// Sets whether a SUBSCRIBE to `$queue/FILTER` also joins a share group.
-    pub fn join_queues(&mut self, is_enabled: bool) {
-        if let State::Established(established) = &mut self.state {
-            established.joins_queues = is_enabled;
-        }
-    }
-
     /// The topic of a PUBLISH that was not handled yet, also if it has only an alias. The caller can tell a request by it.
     #[must_use]
     pub fn topic_of<'a>(&'a self, publish: &'a Publish) -> Option<&'a TopicName> {

@@ -36,9 +36,6 @@ pub fn refuses_queue(reason: ReasonCode) -> bool {
 impl Established {
     /// Why a `$queue/` filter with these options joins no share group, if it does not.
     pub(super) fn keeps_queue_literal(&self, options: SubscriptionOptions) -> Option<Note> {
-        if !self.joins_queues {
-            return Some(Note::QueueNeedsUpgrade);
-        }
         // A share group cannot leave out the client's own messages.
         (options.no_local || self.terms.is_bridge).then_some(Note::QueueWithNoLocal)
     }

@@ -328,7 +328,6 @@ impl Established {
         let mut filters = Vec::with_capacity(packet.filters.len());
         let mut groups = QueueGroups::default();
         for filter in packet.filters {
-            // This ignores `joins_queues`, because another node may have seen the upgrade first.
             let group = queue_group(&filter);
             filters.push(self.unsubscribed_by(filter));
             if let Some(group) = group {

@@ -261,7 +261,6 @@ fn a_queue_is_a_literal_subscription_and_a_share_group_with_one_reason_code() {
         (NotAuthorized, UnspecifiedError, UnspecifiedError),
     ] {
         let mut driver = Driver::connected(ProtocolVersion::V5);
-        driver.connection.join_queues(true);
         let outputs = driver.packet(plain(1, &["$queue/", "$queue/jobs/#", "a"]));
         let [Output::Subscribe { subscriptions, .. }] = &outputs[..] else {
             panic!("{outputs:?}")
@@ -286,7 +285,6 @@ fn a_queue_without_room_for_its_group_takes_no_slot() {
         ..Limits::default()
     };
     let mut driver = Driver::connected_with(limits, connect(ProtocolVersion::V5));
-    driver.connection.join_queues(true);
     let outputs = driver.packet(plain(1, &["a", "$queue/jobs/#", "b"]));
     let [Output::Subscribe { subscriptions, .. }] = &outputs[..] else {
         panic!("{outputs:?}")
@@ -302,7 +300,6 @@ fn a_queue_without_room_for_its_group_takes_no_slot() {
 #[test]
 fn a_queue_whose_group_is_invalid_is_refused() {
     let mut driver = Driver::connected(ProtocolVersion::V5);
-    driver.connection.join_queues(true);
     driver.connection.reserve_history(true);
     let outputs = driver.packet(plain(1, &["$queue/$from/0/jobs"]));
     let expected = suback(1, &[ReasonCode::SharedSubscriptionsNotSupported]);
@@ -311,11 +308,7 @@ fn a_queue_whose_group_is_invalid_is_refused() {
 
 #[test]
 fn a_queue_that_cannot_join_its_group_stays_literal() {
-    for (is_upgraded, no_local, is_bridge, note) in [
-        (false, false, false, Note::QueueNeedsUpgrade),
-        (true, true, false, Note::QueueWithNoLocal),
-        (true, false, true, Note::QueueWithNoLocal),
-    ] {
+    for (no_local, is_bridge) in [(true, false), (false, true)] {
         let version = match is_bridge {
             true => ProtocolVersion::V3_1_1,
             false => ProtocolVersion::V5,
@@ -325,7 +318,6 @@ fn a_queue_that_cannot_join_its_group_stays_literal() {
             ..connect(version)
         };
         let mut driver = Driver::connected_with(Limits::default(), connect);
-        driver.connection.join_queues(is_upgraded);
         let options = SubscriptionOptions {
             no_local,
             ..SubscriptionOptions::default()
@@ -336,7 +328,7 @@ fn a_queue_that_cannot_join_its_group_stays_literal() {
         };
         let asked = subscriptions.iter().map(|it| it.filter.as_str());
         assert_eq!(Vec::from_iter(asked), ["$queue/jobs/#"]);
-        assert_eq!(*noted, note);
+        assert_eq!(*noted, Note::QueueWithNoLocal);
     }
 }
 

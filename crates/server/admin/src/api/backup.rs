@@ -112,7 +112,7 @@ pub struct BaseBackup {
     pub cluster_id: String,
     /// For each partition, the log index at which it ends.
     pub indexes: Vec<u64>,
-    /// The same for the chain's full backup.
+    /// The same for the chain's full backup. The node does not use it.
     pub full_indexes: Vec<u64>,
 }
 
@@ -122,7 +122,7 @@ impl BaseBackup {
             name,
             cluster_id,
             indexes,
-            full_indexes,
+            full_indexes: _,
         } = self;
         if name.len() > 255 {
             return Err(
@@ -133,7 +133,6 @@ impl BaseBackup {
             cluster: parse_cluster(&cluster_id, "base.cluster_id")?,
             name,
             indexes,
-            full_indexes,
         })
     }
 }
@@ -163,7 +162,7 @@ async fn take(
         .omitting_history(query.history == Some(false))
         .continuing(base);
     if new.per_partition == Some(true) {
-        backup = backup.per_partition().map_err(refusal)?;
+        backup = backup.per_partition();
     }
     Ok(streamed(|output| backup.run(output)))
 }

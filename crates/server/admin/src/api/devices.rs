@@ -1,6 +1,6 @@
 //! `/users/{name}/devices`: the clients of a user, connected or offline.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::Json;
@@ -96,13 +96,6 @@ pub(crate) struct UserSessionsQuery {
     after: Option<String>,
 }
 
-/// Requests when a node last saw these clients, as far as it remembers.
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct LastSeenQuery {
-    clients: Vec<String>,
-}
-
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Session {
     client: String,
@@ -129,18 +122,6 @@ impl PeerQuery for UserSessionsQuery {
                 .inspector
                 .owned_sessions(&partitions, &self.user, after.as_ref(), limit);
         Ok(owned.await?.into_iter().map(Session::from).collect())
-    }
-}
-
-impl PeerQuery for LastSeenQuery {
-    const KIND: &'static str = "last-seen";
-    /// In the order of the clients.
-    type Answer = Vec<Option<u64>>;
-
-    async fn answer(self, state: &state::State) -> Result<Self::Answer, ApiError> {
-        let clients: Result<Vec<ClientId>, _> =
-            self.clients.iter().map(|id| client_id(id)).collect();
-        Ok(state.node()?.last_seen_ms(&clients?))
     }
 }
 
@@ -181,19 +162,9 @@ async fn list(
     peer_query::add_missing(&mut missing, owned.missing);
     let has_more = devices.len() > limit;
     let devices: Vec<Device> = devices.into_values().take(limit).collect();
-    let offline = devices
-        .iter()
-        .filter(|it| !it.connected && it.last_seen_ms.is_none());
-    let offline = offline.map(|device| device.client.clone()).collect();
     let counting = devices.into_iter().map(|device| device.counted(cluster));
     let counting = stream::iter(counting.collect::<Vec<_>>()).buffered(COUNTING);
-    let counting = counting.collect::<Vec<Device>>();
-    let (mut devices, seen) = tokio::join!(counting, last_seen(cluster, offline));
-    for device in &mut devices {
-        device.last_seen_ms = device
-            .last_seen_ms
-            .or_else(|| seen.get(&device.client).copied());
-    }
+    let devices: Vec<Device> = counting.collect().await;
     let last = devices.last().filter(|_| has_more);
     Ok(Json(DeviceList {
         next: last.map(|last| last.client.clone()),
@@ -278,24 +249,6 @@ impl Device {
         }
         self
     }
-}
-
-/// When any node last saw these offline clients, whose sessions predate data format 4. Those that no node remembers are left out.
-async fn last_seen(cluster: &Cluster, clients: Vec<String>) -> HashMap<String, u64> {
-    let mut last = HashMap::new();
-    if clients.is_empty() {
-        return last;
-    }
-    let wanted = LastSeenQuery { clients };
-    // Unresponsive nodes are already listed as missing.
-    let answers = peer_query::all(cluster, &wanted).await.answers.into_iter();
-    for (client, seen) in answers.flat_map(|(_, seen)| wanted.clients.iter().zip(seen)) {
-        if let Some(seen) = seen {
-            let last = last.entry(client.clone()).or_insert(seen);
-            *last = seen.max(*last);
-        }
-    }
-    last
 }
 
 async fn waiting(cluster: &Cluster, client: &str) -> Option<WaitingMessages> {

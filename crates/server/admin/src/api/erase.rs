@@ -133,9 +133,7 @@ async fn erase(
     Query(params): Query<Params>,
 ) -> Result<(Extension<Details>, Json<Erased>), ApiError> {
     let (cluster, Params { messages, wait }) = (state.formed_cluster()?, params);
-    if messages {
-        cluster.erasures.check_format()?;
-    } else if wait {
+    if wait && !messages {
         return Err(ApiError::bad_request(&"wait needs messages=true").field("wait"));
     }
     // In a task of its own, so that it completes even if the caller disconnects.

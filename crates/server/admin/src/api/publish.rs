@@ -475,9 +475,7 @@ impl From<NotPublished> for ApiError {
         let status = match why {
             NotPublished::NoLeader | NotPublished::Unknown => StatusCode::SERVICE_UNAVAILABLE,
             NotPublished::NoRoom | NotPublished::Full => StatusCode::INSUFFICIENT_STORAGE,
-            NotPublished::KeyInUse | NotPublished::TooEarly | NotPublished::SenderTooEarly => {
-                StatusCode::CONFLICT
-            }
+            NotPublished::KeyInUse => StatusCode::CONFLICT,
             NotPublished::KeyUnknown => StatusCode::BAD_REQUEST,
             NotPublished::Refused(refusal) => match refusal.cause {
                 RefusalCause::InvalidDelay => return Self::bad_request(&why).field("delay_s"),

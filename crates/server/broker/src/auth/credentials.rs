@@ -44,11 +44,6 @@ pub(crate) fn client_key(peer: &Peer) -> Option<KeyHash> {
     Some(KeyHash(details.key_sha256))
 }
 
-/// The [key](client_key) for a will or a scheduled message, if the data format can store it.
-pub(crate) fn stored_key(peer: &Peer, cluster: &Cluster) -> Option<KeyHash> {
-    client_key(peer).filter(|_| cluster.allows(Version::KEY_BANS))
-}
-
 /// The client's certificates for a scheduled message, if the data format can store them.
 pub(crate) fn stored_certificates(peer: &Peer, cluster: &Cluster) -> CertificateIds {
     let presented = peer.certificate.iter();

@@ -20,7 +20,7 @@ use futures::future::try_join_all;
 use magpie_access::Policy;
 use magpie_cluster::{HISTORY_SELECTIONS_MAX, HistorySelection, HistoryWindow};
 use magpie_codec::{Text, TopicName};
-use magpie_state::{PartitionId, Position, TopicMembership, Version};
+use magpie_state::{PartitionId, Position, TopicMembership};
 use serde::{Deserialize, Serialize};
 
 use self::messages::count_early;
@@ -58,9 +58,8 @@ pub struct ChatList {
     pub chats: Vec<Chat>,
     /// The `after` of the next page; `None` on the last.
     pub next: Option<String>,
-    /// The `since` of a later list; `None` before data format 6.
-    #[serde(default)]
-    pub sync: Option<String>,
+    /// The `since` of a later list.
+    pub sync: String,
     /// On the first page, if the user's chats may not be those of `since`: the chats without a row. All others were left.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unchanged: Option<Vec<String>>,
@@ -90,10 +89,8 @@ pub struct Chat {
     /// The time of the join, by which a device orders a chat without messages.
     #[serde(default)]
     pub joined_at_ms: u64,
-    /// Whether the membership lets the user publish, and no rule denies that. A node of release
-    /// 0.6.0 omits it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub publish: Option<bool>,
+    /// Whether the membership lets the user publish, and no rule denies that.
+    pub publish: bool,
     /// The backend's text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<String>,
@@ -151,8 +148,6 @@ struct Row {
     early_count: Option<HistorySelection>,
     /// That count has given the final result.
     is_counted: bool,
-    /// Every replica can count mentions.
-    counts_mentions: bool,
     /// The read index of the partition, which all reads of a list share.
     index: u64,
     /// The selection of the newest message; `None` if the user may read no history.
@@ -244,14 +239,14 @@ impl Chats {
             .as_deref()
             .map(|it| Cursor::parse(it, &owner))
             .transpose()?;
-        let since = query.since.as_deref().map(|it| {
-            self.require_live_chats()
-                .and_then(|()| SyncPoint::parse_since(it, &owner))
-        });
+        let since = query
+            .since
+            .as_deref()
+            .map(|it| SyncPoint::parse_since(it, &owner));
         let (since, mut list) = (since.transpose()?, ChatList::default());
         let (mut point, mut rows) = self.rows(user, known, permit).await?;
         // All pages show the logs as the first one did, so no chat moves past the cursor.
-        let first = cursor.as_ref().and_then(|it| it.first.as_ref());
+        let first = cursor.as_ref().map(|it| &it.first);
         if let Some((first, _)) = first {
             point.continue_from(first);
         }
@@ -288,14 +283,9 @@ impl Chats {
             (last, checked.unwrap_or(point))
         };
         list.chats = rows.into_iter().map(|it| self.finish(it)).collect();
-        // The cursor of an older release has no point to continue from.
-        if self.cluster.allows(Version::LIVE_CHATS)
-            && cursor.as_ref().is_none_or(|it| it.first.is_some())
-        {
-            point.is_unreliable |= list.chats.iter().any(|it| it.incomplete);
-            let sync = point.encode(&owner);
-            (list.cursor_prefix, list.sync) = (Cursor::prefix(&sync, is_partial), Some(sync));
-        }
+        point.is_unreliable |= list.chats.iter().any(|it| it.incomplete);
+        list.sync = point.encode(&owner);
+        list.cursor_prefix = Cursor::prefix(&list.sync, is_partial);
         list.next = last.map(|(order, active_ms, topic)| {
             let rank = (Reverse(active_ms), topic.as_str());
             Cursor::encode(&list.cursor_prefix, order, rank)
@@ -376,8 +366,7 @@ impl Chats {
     ) -> Result<bool, Failure> {
         let limit = query.limit();
         let after = cursor.map(|it| it.rank);
-        let keeps_order = cursor.is_some_and(|it| it.first.is_some())
-            && self.cluster.allows(Version::CHAT_ORDER_DIGESTS);
+        let keeps_order = cursor.is_some();
         if after.is_none() && rows.len() <= limit {
             count_early(rows, user, query.count_max());
         }
@@ -490,7 +479,7 @@ impl Chats {
                 marked: self.marked(membership, partition),
                 joined: self.history.id(partition, membership.joined()),
                 joined_at_ms: membership.start.at_ms,
-                publish: Some(membership.options.may_publish && !permit.is_silenced),
+                publish: membership.options.may_publish && !permit.is_silenced,
                 data: membership.texts.data.as_ref().map(String::from),
                 scope,
                 latest: None,
@@ -515,7 +504,6 @@ impl Chats {
             has_edits: false,
             early_count: None,
             is_counted: false,
-            counts_mentions: self.counts_mentions(),
             index: 0,
             selection: self.selection(&topic, membership, permit.windows),
             is_silenced: permit.is_silenced,
@@ -537,10 +525,6 @@ impl Chats {
             accepts_awaited: true,
             ..self.history.select(topic, windows, 1).ok()?
         })
-    }
-
-    fn counts_mentions(&self) -> bool {
-        self.cluster.allows(Version::MENTIONS)
     }
 }
 

@@ -2,7 +2,6 @@
 
 use magpie_cluster::{Error, Hurry, Mark, WantedTexts};
 use magpie_codec::{Text, TopicFilter, TopicName};
-use magpie_state::control::Requirement;
 use magpie_state::{ClientId, PartitionId, Position, TextChange, TopicMembership};
 use serde::{Deserialize, Serialize};
 
@@ -85,13 +84,7 @@ impl Chats {
     ) -> Result<Marked, Failure> {
         self.require_chats()?;
         let partition = self.cluster.partition_of(&chat);
-        if request.clear.is_some() {
-            self.require(&Requirement::CLEARED_CHATS)?;
-        }
         let has_private = request.private != TextChange::Keep;
-        if has_private {
-            self.require(&Requirement::MEMBERSHIP_TEXTS)?;
-        }
         let read = self.committed(request.read, partition, "read").await?;
         let clear = self.committed(request.clear, partition, "clear").await?;
         let muted_until_ms = request.muted_until_ms;

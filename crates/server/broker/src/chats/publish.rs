@@ -5,7 +5,7 @@ use std::sync::Arc;
 use magpie_cluster::{Cluster, Copies, Error, HistoryWindow};
 use magpie_codec::{Amendment, AmendmentKind, Message, MessageId, QoS, Text};
 use magpie_state::partition::Rejection;
-use magpie_state::{LogMessage, Position, Version};
+use magpie_state::{LogMessage, Position};
 
 use crate::publish::check::Checker;
 use crate::publish::refusal::{Cause, Refusal};
@@ -173,9 +173,7 @@ impl Claim {
             original, edits, ..
         } = match page.messages.pop() {
             None if is_edit => return Err(Rejection::OriginalErased.into()),
-            None if cluster.allows(Version::SCHEDULED_DELETES) => {
-                cancel_or_find(cluster, message, named, editor).await?
-            }
+            None => cancel_or_find(cluster, message, named, editor).await?,
             original => Copies {
                 original,
                 ..Copies::default()

@@ -14,10 +14,10 @@ use magpie_codec::ReasonCode;
 use magpie_inbox::QueueLock;
 use magpie_router::CacheLimits;
 use magpie_session::{Answer, Eviction, Ticket};
-use magpie_state::{ClientId, ShareSession, StoredWill, Version};
+use magpie_state::{ClientId, ShareSession, StoredWill};
 
 use super::Driver;
-use crate::auth::credentials::stored_key;
+use crate::auth::credentials::client_key;
 use crate::auth::reserved_topics::bridge_of;
 use crate::handle::ConnectInfo;
 use crate::mailbox::AttachResult;
@@ -121,8 +121,7 @@ impl Driver {
             wanted.will = None;
         }
         let identity = Arc::clone(permissions.identity());
-        let is_checked =
-            !identity.subject.is_superuser && self.node.cluster.allows(Version::WILL_PERMITS);
+        let is_checked = !identity.subject.is_superuser;
         let checked = wanted.will.as_ref().filter(|_| is_checked);
         let permit = checked.map(|it| permissions.permit(&it.topic, it.qos, it.retain));
         let client = ClientId(wanted.client_id.compact());
@@ -154,10 +153,8 @@ impl Driver {
                     will: *will,
                     publish_ms: self.node.cluster.clock.later_ms(),
                     permit,
-                    client_key: permit
-                        .and_then(|_| stored_key(&self.handle.peer, &self.node.cluster)),
-                    is_exempt: identity.extras.limits.history_exempt
-                        && self.node.cluster.allows(Version::HISTORY_EXEMPTIONS),
+                    client_key: permit.and_then(|_| client_key(&self.handle.peer)),
+                    is_exempt: identity.extras.limits.history_exempt,
                 })
             }),
             owner: identity.subject.username.clone(),
@@ -225,12 +222,8 @@ impl Driver {
             publisher.strict_order = Some(Arc::default());
         }
         self.append = Some(self.handle.mailbox.begin_append());
-        if self.node.cluster.allows(Version::MESSAGE_IDS) {
-            self.session.offer_ids(self.node.cluster.mark());
-        }
-        if self.node.cluster.allows(Version::SENDERS) {
-            self.session.offer_senders();
-        }
+        self.session.offer_ids(self.node.cluster.mark());
+        self.session.offer_senders();
         let stored = outcome.attached.session.as_ref();
         if stored.is_some_and(|it| it.has_loss)
             && let Some(persistent) = &mut self.persistent

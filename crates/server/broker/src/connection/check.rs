@@ -12,7 +12,7 @@ use magpie_session::{Answer, Eviction};
 
 use super::Driver;
 use super::publishing::Publishing;
-use crate::auth::credentials::{stored_certificates, stored_key};
+use crate::auth::credentials::{client_key, stored_certificates};
 use crate::chats::publish::Claim;
 use crate::limits::over_limit::Limit;
 use crate::publish::check::{Check, Checked, replaced};
@@ -48,7 +48,7 @@ impl Publishing<'_> {
             .permissions
             .permit(topic, outgoing.qos, outgoing.retain);
         let cluster = &self.node.cluster;
-        let key = stored_key(&self.handle.peer, cluster);
+        let key = client_key(&self.handle.peer);
         let certificates = stored_certificates(&self.handle.peer, cluster);
         outgoing.purpose = Purpose::scheduled(cluster, seconds, permit, key, certificates);
         Ok(())

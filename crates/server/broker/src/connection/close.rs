@@ -13,7 +13,7 @@ use magpie_codec::ReasonCode;
 use magpie_failpoint::fail_point;
 use magpie_inbox::QueueLock;
 use magpie_session::{CloseCause, Eviction};
-use magpie_state::{CloseKind, ConnectionRecord, SessionProgress, Version};
+use magpie_state::{CloseKind, ConnectionRecord, SessionProgress};
 use magpie_transport::Stream;
 use tokio::io::AsyncWriteExt;
 use tokio_util::io::poll_read_buf;
@@ -289,10 +289,6 @@ async fn leave(
     };
     poll_fn(|cx| handle.mailbox.poll_appended(cx)).await;
     if let Some(epoch) = handle.epoch() {
-        let stores_last_seen = sessions.cluster.allows(Version::LAST_SEEN);
-        if !stores_last_seen {
-            sessions.last_seen.note(handle);
-        }
         fail_point!("detach", handle.about());
         // No append is pending any more, so no further message can be discarded.
         let keeps_will = handle.mailbox.keeps_will();
@@ -310,7 +306,7 @@ async fn leave(
             },
             session_expiry_s: end.session_expiry_s,
             last: last.map(Box::new),
-            last_seen_ms: (stores_last_seen && handle.is_persistent()).then(|| handle.heard_ms()),
+            last_seen_ms: handle.is_persistent().then(|| handle.heard_ms()),
         };
         sessions
             .cluster

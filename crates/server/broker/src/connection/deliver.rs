@@ -8,7 +8,7 @@ use magpie_codec::QoS;
 use magpie_failpoint::fail_point;
 use magpie_inbox::{AssignmentId, COPIES_MAX, Origin, QueueLock, record_identifier};
 use magpie_session::Delivery;
-use magpie_state::{Position, Version};
+use magpie_state::Position;
 
 use super::{Driver, memory};
 use crate::clock;
@@ -67,7 +67,7 @@ impl Driver {
                 let time = time.get_or_insert_with(|| clock::now_at(&self.node.cluster.clock, now));
                 delivery.expires_at = time.expiry_of(&delivery.message, stamp.published_ms());
             }
-            if !delivery.subscription_ids.is_empty() && self.can_record_copies() {
+            if !delivery.subscription_ids.is_empty() {
                 if self.splits(&delivery) {
                     self.deliver_copies(&delivery, now);
                     continue;
@@ -128,10 +128,6 @@ impl Driver {
                 .is_some_and(|(_, at)| memberships.has_cleared(&delivery.message, at))
     }
 
-    fn can_record_copies(&self) -> bool {
-        self.persistent.is_none() || self.node.cluster.allows(Version::DELIVERY_COPIES)
-    }
-
     /// Whether the client gets one copy per Subscription Identifier.
     fn splits(&self, delivery: &Delivery) -> bool {
         delivery.overlapping.is_some()
@@ -153,7 +149,7 @@ impl Driver {
         let Some(max) = self.session.packet_bytes_max() else {
             return false;
         };
-        let declines = delivery.exceeds(max) && self.node.cluster.allows(Version::SHARE_DECLINES);
+        let declines = delivery.exceeds(max);
         if declines {
             self.handle
                 .mailbox

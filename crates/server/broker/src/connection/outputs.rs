@@ -310,9 +310,6 @@ impl Driver {
         match note {
             Note::RetainIgnored | Note::WillRetainIgnored => self.node.note_retain_ignored(),
             Note::SubscriptionRefused(reason) => self.notices().refused_subscription(reason),
-            Note::QueueNeedsUpgrade => self.notices().hint_at_subscription(
-                "$queue/ joins no share group before data format 8, and matches only literal topics: run `magpie ctl upgrade` once all nodes have this release",
-            ),
             Note::QueueWithNoLocal => self.notices().hint_at_subscription(
                 "$queue/ joins no share group with No Local or for a bridge, and matches only literal topics",
             ),

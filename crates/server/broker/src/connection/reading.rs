@@ -12,7 +12,6 @@ use bytes::{BufMut as _, BytesMut};
 use magpie_codec::Packet;
 use magpie_failpoint::fail_point;
 use magpie_session::Eviction;
-use magpie_state::Version;
 use tokio_util::io::poll_read_buf;
 
 use super::buffer_pool;
@@ -301,11 +300,7 @@ impl Driver {
                 return self.received.count(publish.qos, publish.payload.len());
             }
             Packet::Connect(connect) => self.note_connect(connect),
-            Packet::Subscribe(_) | Packet::Unsubscribe(_) => {
-                self.reserve_history(packet);
-                let joins_queues = self.node.cluster.allows(Version::QUEUE_GROUPS);
-                self.session.join_queues(joins_queues);
-            }
+            Packet::Subscribe(_) | Packet::Unsubscribe(_) => self.reserve_history(packet),
             _ => {}
         }
         if let (Some(opening), Packet::Connect(_) | Packet::Auth(_)) = (&mut self.opening, packet) {

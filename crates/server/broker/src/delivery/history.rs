@@ -16,7 +16,7 @@ pub(crate) mod request;
 
 use magpie_cluster::{Cluster, History, HistoryPage, HistorySelection, HistoryWindow};
 use magpie_codec::{MessageId, TopicName};
-use magpie_state::{PartitionId, Position, Version};
+use magpie_state::{PartitionId, Position};
 use metrics::{Gauge, gauge};
 use serde::Serialize;
 
@@ -56,7 +56,7 @@ pub enum Code {
     NotAuthorized,
     /// No history rule covers the topic.
     NoHistory,
-    /// Chats are not enabled, or the data format is too old for them.
+    /// Chats are not enabled.
     NotEnabled,
     /// The client sends too many requests.
     RateLimited,
@@ -105,7 +105,7 @@ impl Reader {
             return Err(Failure::new(Code::NotAuthorized, error));
         }
         // No rule can cover `$share/`, and a replica would take such a topic for a shared subscription to another one.
-        if !self.cluster.allows(Version::HISTORY) || topic.as_str().starts_with("$share/") {
+        if topic.as_str().starts_with("$share/") {
             return Err(Failure::no_history());
         }
         Ok(HistorySelection {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use magpie_cluster::Cluster;
 use magpie_failpoint::fail_point;
-use magpie_state::{ClientId, Epoch, Laggard, PartitionId, Position, Record, Version};
+use magpie_state::{ClientId, Epoch, Laggard, PartitionId, Position, Record};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
@@ -114,7 +114,7 @@ async fn report(
             let places = (0u16..).map(PartitionId).zip(floors.iter().copied());
             reported.unsent = records(places.collect(), changes.laggards, changes.joined);
             reported.floors = floors.to_vec();
-        } else if reported.at.elapsed() >= ALIVE_EVERY && cluster.allows(Version::LAST_SEEN) {
+        } else if reported.at.elapsed() >= ALIVE_EVERY {
             reported.unsent = records(Vec::new(), Vec::new(), Vec::new());
         } else {
             return;

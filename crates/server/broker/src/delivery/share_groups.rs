@@ -270,7 +270,7 @@ impl ShareGroups {
         self.done(id);
     }
 
-    /// Returns a message to its group because it exceeds the connection's Maximum Packet Size. Needs data format 4.
+    /// Returns a message to its group because it exceeds the connection's Maximum Packet Size.
     pub(crate) fn too_large(&self, handle: &Handle, id: AssignmentId, packet_bytes_max: u32) {
         let (partition, join_id, position) = id;
         self.of(partition).push(Record::ShareTooLarge {

@@ -33,7 +33,6 @@ use crate::operator::shedding::Shedding;
 use crate::operator::{gauges, sys_topics};
 use crate::publish::check::Checker;
 use crate::registry::Registry;
-use crate::registry::last_seen::LastSeen;
 use crate::sessions::conflicts::Conflicts;
 use crate::sessions::{Sessions, discards};
 use crate::subscribe::replay::PageReader;
@@ -74,7 +73,6 @@ pub(super) fn build_shared(
             checker: Arc::clone(&checker),
             registry: Arc::clone(&clients.registry),
             shares: Arc::clone(&shares),
-            last_seen: LastSeen::default(),
             conflicts: Conflicts::default(),
             startups,
             closing_turns: ClosingTurns::new(),

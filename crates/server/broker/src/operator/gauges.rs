@@ -72,12 +72,8 @@ pub(crate) async fn run(
         let passwords = access.authenticator.password_cache().count();
         metrics::gauge!("magpie_auth_password_cache_entries").set(passwords as f64);
         let metrics = &clients.metrics;
-        let settings_digest = settings_digest(&config.get(), &cluster);
-        ::metrics::gauge!("magpie_settings_digest").set(settings_digest);
-        cluster.loads.report(Load {
-            settings_digest,
-            ..load(&totals, metrics)
-        });
+        ::metrics::gauge!("magpie_settings_digest").set(settings_digest(&config.get(), &cluster));
+        cluster.loads.report(load(&totals, metrics));
         metrics.connections.set(totals.connections as f64);
         metrics.half_open.set(slots.half_open() as f64);
         metrics.subscriptions.set(totals.subscriptions as f64);
@@ -125,7 +121,8 @@ fn load(totals: &Totals, metrics: &Metrics) -> Load {
     }
 }
 
-/// The digest of some settings that release 0.4.0 compares; 0 if none is set. It must not change, and `magpie_admin` compares all.
+/// The digest of a few settings; 0 if none is set. An alert compares it across releases, so it must
+/// not change.
 fn settings_digest(config: &Config, cluster: &Cluster) -> u32 {
     let check = &config.publish_check;
     let sorted = |filters: &[String]| BTreeSet::from_iter(filters.to_vec());

@@ -11,7 +11,7 @@ use magpie_cluster::{Cluster, Exception, Submitted};
 use magpie_codec::{Message, MessageId, QoS, ReasonCode, Text};
 use magpie_router::CacheLimits;
 use magpie_session::{Answer, Ticket};
-use magpie_state::{ClientId, Epoch, PartitionId, Permit, Version};
+use magpie_state::{ClientId, Epoch, PartitionId, Permit};
 use magpie_transport::Peer;
 
 use super::check::{Checked, Checker};
@@ -84,16 +84,6 @@ pub enum NotPublished {
     /// A direct message cannot have a key. It was neither stored nor delivered.
     #[error("an idempotency key needs QoS 1 or 2, and a topic that is not of the direct class")]
     KeyUnknown,
-    /// The cluster's data format has no keys. The message was neither stored nor delivered.
-    #[error(
-        "idempotency keys need data format 2: run `magpie ctl upgrade` once all nodes have this version"
-    )]
-    TooEarly,
-    /// The cluster's data format has no senders. The message was neither stored nor delivered.
-    #[error(
-        "a sender needs data format 4: run `magpie ctl upgrade` once all nodes have this version"
-    )]
-    SenderTooEarly,
     /// An edit, a delete or a scheduled message was neither stored nor delivered.
     #[error(transparent)]
     Refused(#[from] Refusal),
@@ -130,7 +120,6 @@ pub(crate) async fn publish(
     messages: Vec<NewMessage>,
 ) -> Vec<Result<Accepted, NotPublished>> {
     let cluster = &checker.cluster;
-    let allows_keys = cluster.allows(Version::IDEMPOTENCY_KEYS);
     let peer = Peer::tcp(([0, 0, 0, 0], 0).into());
     let handle = Handle::new(
         clients.registry.next_number(),
@@ -196,7 +185,7 @@ pub(crate) async fn publish(
                 Answer::PublishedAt {
                     partition,
                     position,
-                } => Ok(allows_keys.then(|| MessageId::new(partition, position, cluster.mark()))),
+                } => Ok(Some(MessageId::new(partition, position, cluster.mark()))),
                 Answer::Published(Ok(_)) => Ok(None),
                 _ => Err(why_not),
             };
@@ -237,12 +226,6 @@ async fn prepare(
     };
     if outgoing.key.is_some() && (new.qos == QoS::AtMostOnce || outgoing.is_direct(cluster)) {
         return Err(NotPublished::KeyUnknown);
-    }
-    if outgoing.key.is_some() && !cluster.allows(Version::IDEMPOTENCY_KEYS) {
-        return Err(NotPublished::TooEarly);
-    }
-    if outgoing.message.sender.is_some() && !cluster.allows(Version::SENDERS) {
-        return Err(NotPublished::SenderTooEarly);
     }
     let Some(claim) = Claim::of(cluster, &outgoing).transpose()? else {
         return Ok(Prepared::Publish(outgoing));

@@ -3,7 +3,6 @@
 //! Until then, the partition uses the id to drop a persistent session's retry. `sessions::persistent` commits the release.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use magpie_cluster::{Cluster, Error};
 use magpie_codec::PacketId;
@@ -12,9 +11,6 @@ use tokio::sync::Mutex;
 
 use super::Publisher;
 
-/// An incomplete list of inherited packet ids is read again after this time.
-const INCOMPLETE_FOR: Duration = Duration::from_secs(10);
-
 /// The packet ids that a session's earlier connections left unreleased. If the client reuses one, its PUBREL must release it in the abandoned
 /// message's partition too. That partition would otherwise drop a later message with the same content as a duplicate.
 ///
@@ -22,12 +18,9 @@ const INCOMPLETE_FOR: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Default)]
 pub(crate) struct InheritedIds(Arc<Mutex<Option<Lookup>>>);
 
-#[derive(Debug)]
-struct Lookup {
-    /// From [`Sessions::unreleased`](magpie_cluster::Sessions::unreleased). An error closes the connection, so the read is not repeated.
-    result: Result<Vec<(Option<PacketId>, PartitionId)>, Error>,
-    at: Instant,
-}
+/// From [`Sessions::unreleased`](magpie_cluster::Sessions::unreleased). An error closes the
+/// connection, so the read is not repeated.
+type Lookup = Result<Vec<(PacketId, PartitionId)>, Error>;
 
 impl InheritedIds {
     /// Forgets `packet_id`, and returns the partitions that may hold it.
@@ -38,35 +31,20 @@ impl InheritedIds {
         packet_id: PacketId,
     ) -> Result<Vec<PartitionId>, Error> {
         let mut known = self.0.lock().await;
-        known.take_if(|lookup| {
-            let is_incomplete =
-                matches!(&lookup.result, Ok(it) if it.iter().any(|(id, _)| id.is_none()));
-            is_incomplete && lookup.at.elapsed() >= INCOMPLETE_FOR
-        });
         let lookup = match &mut *known {
             Some(lookup) => lookup,
-            unread => unread.insert(Lookup {
-                result: cluster.sessions.unreleased(client).await,
-                at: Instant::now(),
-            }),
+            unread => unread.insert(cluster.sessions.unreleased(client).await),
         };
-        let held = lookup.result.as_mut().map_err(|it| it.clone())?;
-        let holders = held
-            .iter()
-            .filter(|(id, _)| id.is_none_or(|id| id == packet_id));
-        let holders = holders.map(|(_, partition)| *partition).collect();
-        held.retain(|(id, _)| *id != Some(packet_id));
-        Ok(holders)
+        let held = lookup.as_mut().map_err(|it| it.clone())?;
+        let holders = held.extract_if(.., |(id, _)| *id == packet_id);
+        Ok(holders.map(|(_, partition)| partition).collect())
     }
 
     /// Whether `packet_id` is known not to be among them.
     fn lack(&self, packet_id: PacketId) -> bool {
         self.0.try_lock().is_ok_and(|known| {
-            let unreleased = known.as_ref().and_then(|it| it.result.as_ref().ok());
-            unreleased.is_some_and(|it| {
-                it.iter()
-                    .all(|(id, _)| id.is_some_and(|id| id != packet_id))
-            })
+            let unreleased = known.as_ref().and_then(|it| it.as_ref().ok());
+            unreleased.is_some_and(|it| it.iter().all(|(id, _)| *id != packet_id))
         })
     }
 }

@@ -39,7 +39,7 @@ pub enum Cause {
     Forbidden,
     /// The original does not exist.
     Missing,
-    /// The setting or the data format is lacking.
+    /// A setting that it needs is off.
     NotEnabled,
     /// A limit is reached.
     Full,

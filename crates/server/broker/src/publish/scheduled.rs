@@ -3,9 +3,7 @@
 use magpie_access::KeyHash;
 use magpie_cluster::Cluster;
 use magpie_codec::TopicName;
-use magpie_state::{
-    CertificateIds, Condition, Permit, Publish, ScheduleLimits, ScheduleRecord, Version,
-};
+use magpie_state::{CertificateIds, Condition, Permit, Publish, ScheduleLimits, ScheduleRecord};
 
 use super::Purpose;
 use super::refusal::{Cause, Refusal};
@@ -109,8 +107,5 @@ pub(crate) fn check(cluster: &Cluster, seconds: u64) -> Result<u32, Refusal> {
         return Err(Cause::Unavailable
             .because("the nodes' clocks disagree: correct them, or retry on another node"));
     }
-    match cluster.allows(Version::SCHEDULED_MESSAGES) {
-true => Ok(seconds),
-false => Err(Cause::NotEnabled.because("scheduled messages need data format 5: run `magpie ctl upgrade` once all nodes have this release")),
-}
+    Ok(seconds)
 }

@@ -139,7 +139,7 @@ async fn count_queued(
     session: &StoredSession,
     denied: &[StoredSubscription],
 ) -> Option<u64> {
-    if denied.is_empty() || !cluster.allows(Version::LOSS_COUNTS) {
+    if denied.is_empty() {
         return Some(0);
     }
     let given_up = StoredSession {

@@ -10,7 +10,7 @@ use magpie_inbox::{Inbox, QueueLock, RetainedRead};
 use magpie_session::{Subscription, SubscriptionState};
 use magpie_state::{
     Basis, ClientId, Epoch, PartitionId, Position, Record, Replay, ReplayChange, ReplayWindow,
-    StoredSubscription, Version,
+    StoredSubscription,
 };
 
 use super::queue;
@@ -126,9 +126,7 @@ impl SubscribeContext<'_> {
             }
             if let Some(mut replay) = replays.remove(&at) {
                 // A later connection that did not know this position would skip live messages outside its permission.
-                let is_remembered =
-                    self.persistent.is_none() || self.cluster.allows(Version::REPLAY_TERMS);
-                for (partition, since) in new.since.iter().filter(|_| is_remembered) {
+                for (partition, since) in &new.since {
                     if let Some(at) = replay.cursor_of(*partition) {
                         replay.cursors[at].terms.live_above = *since;
                     }
@@ -229,8 +227,7 @@ impl SubscribeContext<'_> {
         let ended = inbox.replays().filter(|it| filters.contains(&it.filter));
         let numbers: Vec<_> = ended.map(|it| it.number).collect();
         let is_needed = !numbers.is_empty() && self.handle.memberships().is_some();
-        (is_needed && self.cluster.allows(Version::REPLAY_TERMS))
-            .then_some(ReplayChange::End(numbers))
+        is_needed.then_some(ReplayChange::End(numbers))
     }
 
     /// Ends a subscription for an UNSUBSCRIBE. That of a topic membership stays, and only its replay ends.

@@ -15,7 +15,7 @@ use magpie_state::partition::DISORDER_MS_MAX;
 use magpie_state::partition::StoredSession;
 use magpie_state::{
     ClientId, Epoch, HistoryRule, Position, Record, Replay, ReplayChange, ReplayCursor,
-    ReplayOldest, ReplayRecord, ReplayTerms, ReplayWindow, Version,
+    ReplayOldest, ReplayRecord, ReplayTerms, ReplayWindow,
 };
 use magpie_task::Backoff;
 use tracing::debug;
@@ -201,17 +201,9 @@ pub(crate) fn has_rule(rules: &[HistoryRule], ids: &[u64], topic: &TopicName) ->
 }
 
 /// The record of a change, with as much of the terms as can be stored.
-pub(super) fn record_of(
-    cluster: &Cluster,
-    client: &ClientId,
-    epoch: Epoch,
-    mut change: ReplayChange,
-) -> Record {
-    let stores_terms = cluster.allows(Version::REPLAY_TERMS);
+pub(super) fn record_of(client: &ClientId, epoch: Epoch, mut change: ReplayChange) -> Record {
     let reduce = |cursor: &mut ReplayCursor| {
-        if !stores_terms {
-            cursor.terms = ReplayTerms::default();
-        } else if cursor.terms.windows.len() > STORED_WINDOWS_MAX {
+        if cursor.terms.windows.len() > STORED_WINDOWS_MAX {
             // The next connection narrows this to its own permission, and reports a gap.
             cursor.terms.windows = vec![ReplayWindow::ALL];
         }
@@ -245,7 +237,7 @@ pub(crate) async fn read_step(
         return;
     }
     if let (Some(client), Some(epoch), Some(change)) = (handle.client(), epoch, read.change()) {
-        let record = record_of(&reader.cluster, client, epoch, change);
+        let record = record_of(client, epoch, change);
         match reader.cluster.sessions.commit(client, record).await {
             Ok(true) => {}
             Ok(false) => return handle.mailbox.evict(Eviction::TakenOver),

@@ -8,7 +8,7 @@ use futures::future;
 use magpie_cluster::{Cluster, Error, Watch};
 use magpie_codec::{ReasonCode, SubscriptionOptions, TopicFilter};
 use magpie_inbox::QueueLock;
-use magpie_state::{PartitionId, Position, Version, partitions_of, partitions_of_any};
+use magpie_state::{PartitionId, Position, partitions_of, partitions_of_any};
 use tracing::debug;
 
 use crate::delivery::positions::Indexes;
@@ -142,12 +142,13 @@ async fn watch_some(
         .filter(|at| wanted[*at].0.is_shared() && outcomes[*at].is_ok())
         .collect();
     for some in shared.chunks(JOINS_MAX) {
-        let joining = some
-            .iter()
-            .map(|at| join(cluster, shares, handle, wanted[*at]));
+        let joining = some.iter().map(|at| {
+            let (filter, options) = wanted[*at];
+            shares.join(handle, filter, *options)
+        });
         for (at, joined) in some.iter().zip(future::join_all(joining).await) {
-            if let Err(reason) = joined {
-                outcomes[*at] = Err(reason);
+            if let Err(error) = joined {
+                outcomes[*at] = Err(refusal(&error));
             }
         }
     }
@@ -157,19 +158,6 @@ async fn watch_some(
         }
     }
     outcomes
-}
-
-async fn join(
-    cluster: &Cluster,
-    shares: &ShareGroups,
-    handle: &Arc<Handle>,
-    (filter, options): &FilterToWatch,
-) -> Result<(), ReasonCode> {
-    if options.in_order && !cluster.allows(Version::ORDERED_SHARES) {
-        return Err(ReasonCode::ImplementationSpecificError);
-    }
-    let joined = shares.join(handle, filter, *options).await;
-    joined.map_err(|error| refusal(&error))
 }
 
 /// Waits until the messages published before UNSUBSCRIBE `number` have reached the client's mailbox: the tail has offered them, and a session that

@@ -9,7 +9,7 @@ use magpie_state::{Epoch, Extensions, NodeId, PublishHead, Reach, Record, encode
 pub const NUMBER_MAX: u64 = u64::MAX / 2;
 
 const PLAIN: u8 = 1;
-/// Each share group is followed by the nodes that have declined the message. Sent only in a cluster that writes data format 4.
+/// Each share group is followed by the nodes that have declined the message.
 const REDIRECTED: u8 = 2;
 /// Space for flags, numbers and lengths, so that a message without share groups is encoded without reallocating.
 const HEAD_BYTES: usize = 72;

@@ -12,7 +12,6 @@ use magpie_rpc::Channels;
 use magpie_state::NodeId;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
-use tonic::Code;
 
 use crate::direct::rounds::Rounds;
 
@@ -61,12 +60,7 @@ async fn call(
 ) {
     let mut client = proto::links_client::LinksClient::new(channels.forwarding(node));
     let flushing = client.flush_retained(proto::FlushRetainedRequest {});
-    let is_flushed = match timeout(within, flushing).await {
-        Ok(Ok(_)) => true,
-        // Release 0.1.0 lacks this call, so there is nothing to wait for.
-        Ok(Err(status)) => status.code() == Code::Unimplemented,
-        Err(_) => false,
-    };
+    let is_flushed = matches!(timeout(within, flushing).await, Ok(Ok(_)));
     // Dropping a sender reports the failure.
     for waiter in waiters.into_iter().filter(|_| is_flushed) {
         // The waiter may have timed out.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use magpie_partitions::stream::{Done, PendingWill};
 use magpie_partitions::{Attach, Error, Exception};
 use magpie_state::partition::{Attached, StoredSession};
-use magpie_state::{ClientId, Epoch, Position, Record, Version};
+use magpie_state::{ClientId, Epoch, Position, Record};
 use tokio::time::{Instant, timeout};
 
 use super::Takeover;
@@ -48,8 +48,7 @@ impl Takeover {
             if let Some(session) = discarded.take_if(|it| it.attached.is_some()) {
                 discarded = self.reread(client, session).await;
             }
-            let is_conditional = parts.control.allows(Version::CONDITIONAL_ATTACH)
-                && (conflicts < CONFLICTS_MAX || Attach::is_overdue(began.elapsed()));
+            let is_conditional = conflicts < CONFLICTS_MAX || Attach::is_overdue(began.elapsed());
             let attaching = self.inner.pending.begin(client, began);
             let replaces = is_conditional.then_some(known);
             match self
@@ -109,8 +108,7 @@ impl Takeover {
             session_expiry_s,
             will,
             owner,
-            replaces_foreign: replaces_foreign
-                && self.inner.control.allows(Version::SESSION_REPLACEMENT),
+            replaces_foreign,
             replaces,
         };
         let records: Vec<_> = std::iter::once(record).chain(notes).collect();

@@ -5,7 +5,7 @@
 //!
 //! A client may also give up on a slow CONNECT and connect elsewhere. The abandoned CONNECT must not take over that newer connection.
 //!
-//! This node's view of the current connection may be stale. So from data format 5 on, an attach names the connection that was asked about,
+//! This node's view of the current connection may be stale. So an attach names the connection that was asked about,
 //! and the partition rejects it if the client has another one.
 
 use std::time::Duration;
@@ -94,8 +94,8 @@ impl Takeover {
                 waited_ms: u32::try_from(began.elapsed().as_millis()).unwrap_or(u32::MAX),
             };
             match sessions.left(request).await {
-                // Release 0.3.0 gives up after a second. Without a leader the attach could not commit either, and would race the detach
-                // after the election.
+                // The holder may have a shorter deadline. Without a leader, the attach could not
+                // commit either, and would race the detach after the election.
                 Err(status)
                     if status.code() == Code::DeadlineExceeded
                         && !parts.partitions.leaders.is_led(group) => {}

@@ -1,7 +1,7 @@
 //! Tracks the attaches in progress on this node.
 //!
-//! Takeovers can chain: C supersedes B while B is still ending A. Before data format 5 the partition reports only B to C, so B's node
-//! must not confirm until A is closed or fenced. An attach whose predecessor is closed or fenced is called *through*.
+//! Takeovers can chain: C supersedes B while B is still ending A. B's node does not
+//! confirm until A is closed or fenced. An attach whose predecessor is closed or fenced is called *through*.
 
 use std::collections::HashMap;
 use std::pin::pin;

@@ -14,7 +14,7 @@ use magpie_partitions::query::RetryPause;
 use magpie_partitions::stream::{OutboxBatchId, PendingWill};
 use magpie_rpc::Purpose;
 use magpie_state::{ClientId, Epoch, NodeId, PartitionId};
-use tonic::{Code, Request, Status};
+use tonic::{Request, Status};
 
 use super::Takeover;
 
@@ -129,11 +129,7 @@ impl Takeover {
             index: batch.index,
         });
         request.set_timeout(ANSWER_WITHIN);
-        match sessions.sent(request).await {
-            Ok(_) => true,
-            // An older release does not know this call, so there is nothing to wait for.
-            Err(status) => status.code() == Code::Unimplemented,
-        }
+        sessions.sent(request).await.is_ok()
     }
 
     /// Serves a `Sent` call from a node that has attached a client whose will is in an outbox that this node sends.

@@ -35,7 +35,6 @@ impl Watches {
         live: Live,
         chat: &TopicName,
     ) -> Result<(), Failure> {
-        client.node.chats.require_live_chats()?;
         if let Live::Watch | Live::Unwatch = live {
             self.0.retain(|it| it.chat != *chat);
             if live == Live::Unwatch {

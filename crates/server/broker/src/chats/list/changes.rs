@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use futures::future::try_join_all;
 use magpie_cluster::{HISTORY_SELECTIONS_MAX, HistorySelection, HistoryWindow};
-use magpie_state::{PartitionId, Position, Version};
+use magpie_state::{PartitionId, Position};
 
 use super::sync::SyncPoint;
 use super::{ChatList, Row, by_partition};
@@ -42,17 +42,12 @@ impl Chats {
         list: &mut ChatList,
         bytes_max: usize,
     ) -> Result<bool, Failure> {
-        let changes = match since.cluster == now.cluster {
-            true => Some(self.changes(rows, since).await?),
-            false => None,
-        };
-        // A node of release 0.5.0 would leave the gaps out of a later page.
-        let shows_gaps = self.cluster.allows(Version::CHAT_GAPS);
-        let Some(changes) = changes.filter(|it| shows_gaps || it.gaps.is_empty()) else {
+        if since.cluster != now.cluster {
             metrics::counter!("magpie_chat_list_resets_total").increment(1);
             list.reset = true;
             return Ok(false);
-        };
+        }
+        let changes = self.changes(rows, since).await?;
         let mut is_partial = !since.is_unreliable && since.permissions == now.permissions;
         if !is_partial || since.chats != now.chats {
             let unchanged = rows.iter().filter(|it| !changes.has(it));

@@ -11,13 +11,7 @@ use crate::delivery::history::Failure;
 impl Row {
     fn unread(&self, user: &Text, count_max: u32) -> Option<HistorySelection> {
         let newest = self.selection.clone()?;
-        let marker = (user, self.read);
-        Some(unread_selection(
-            newest,
-            marker,
-            count_max,
-            self.counts_mentions,
-        ))
+        Some(unread_selection(newest, (user, self.read), count_max))
     }
 }
 
@@ -27,14 +21,13 @@ pub(super) fn unread_selection(
     newest: HistorySelection,
     (user, read): (&Text, Position),
     count_max: u32,
-    counts_mentions: bool,
 ) -> HistorySelection {
     HistorySelection {
         above: read,
         limit: count_max,
         only_count: true,
         except_sender: Some(user.clone()),
-        mentions_of: counts_mentions.then(|| user.clone()),
+        mentions_of: Some(user.clone()),
         ..newest
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! sync   = base64url(number* checksum)      the numbers in LEB128; the checksum also covers the user and the cluster's mark
-//! cursor = [("p" | "w") sync "~" [order "."]] time ":" topic      for a partial or a whole list
+//! cursor = ("p" | "w") sync "~" [order "."] time ":" topic      for a partial or a whole list
 //! ```
 //!
 //! `order` is the [digest](super::order) of the chats that follow, in hexadecimal.
@@ -27,7 +27,7 @@ use crate::delivery::history::Failure;
 pub(super) struct SyncPoint {
     /// A digest of the cluster's id. Log indexes are used again after a restore.
     pub(super) cluster: u32,
-    /// The log index of the user's partition; 0 if it records no changes yet.
+    /// The log index of the user's partition.
     pub(super) marks: u64,
     /// A digest of the chats and their joins.
     pub(super) chats: u32,
@@ -50,7 +50,7 @@ pub(super) struct Digests {
 /// The `after` of a request.
 pub(super) struct Cursor<'a> {
     /// The point of the first page, and whether the list has only the changed chats.
-    pub(super) first: Option<(SyncPoint, bool)>,
+    pub(super) first: (SyncPoint, bool),
     pub(super) rank: (Reverse<u64>, &'a str),
     /// The digest of the chats that follow.
     pub(super) order: Option<u32>,
@@ -201,16 +201,9 @@ impl<'a> Cursor<'a> {
     pub(super) fn parse(text: &'a str, owner: &str) -> Result<Self, Failure> {
         let parse = || {
             let (head, topic) = text.split_once(':')?;
-            let (first, time_ms) = match head.split_once('~') {
-                Some((first, time_ms)) => (
-                    Some((
-                        SyncPoint::decode(first.get(1..)?, owner)?,
-                        first.starts_with('p'),
-                    )),
-                    time_ms,
-                ),
-                None => (None, head),
-            };
+            let (first, time_ms) = head.split_once('~')?;
+            let point = SyncPoint::decode(first.get(1..)?, owner)?;
+            let first = (point, first.starts_with('p'));
             let (order, time_ms) = match time_ms.split_once('.') {
                 Some((order, time_ms)) => (Some(u32::from_str_radix(order, 16).ok()?), time_ms),
                 None => (None, time_ms),

@@ -118,9 +118,8 @@ impl Chats {
         let mut chats = chats.into_iter().filter_map(|chat| {
             let membership = &chat.membership;
             let all = self.selection(&chat.topic, membership, chat.windows.clone())?;
-            let mentions = self.counts_mentions();
             let unread = (&membership.user, membership.read());
-            Some((unread_selection(all, unread, COUNT_DEFAULT, mentions), chat))
+            Some((unread_selection(all, unread, COUNT_DEFAULT), chat))
         });
         let mut searches = SEARCHES_MAX;
         loop {

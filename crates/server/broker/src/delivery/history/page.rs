@@ -155,7 +155,6 @@ impl Reader {
         let messages = page
             .messages
             .iter()
-            .filter(|it| query.kinds.admits(it.message.properties.as_deref()))
             .filter(|it| amended.is_none_or(|upto| self.amends(&it.message, partition, upto)))
             .map(|it| PageMessage::new(self.id(partition, it.position), it));
         Ok(Page {

@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use magpie_inbox::{Inbox, QueueLock, ShareProgress};
-use magpie_state::{ClientId, PartitionId, Position, Record, Version};
+use magpie_state::{ClientId, PartitionId, Position, Record};
 use tokio_util::sync::CancellationToken;
 
 use super::{ShareGroups, in_partition};
@@ -135,9 +135,7 @@ pub(super) async fn watch(
             let detector = detectors
                 .entry(handle.number)
                 .or_insert_with(|| Detector::new(now));
-            if detector.handle_sample(Sample::of(&handle), now)
-                && shares.cluster.allows(Version::SHARE_PAUSES)
-            {
+            if detector.handle_sample(Sample::of(&handle), now) {
                 // A closed connection has already returned its messages.
                 handle.notify(MailboxEvent::Stalled);
             }

@@ -66,7 +66,7 @@ pub(super) async fn probe(
         ..selection(part, 1)
     };
     let (page, rules) = read_with_rules(cluster, part, nothing).await?;
-    let kept = kept_by(cluster, &rules, &page);
+    let kept = kept_by(&rules, &page);
     let oldest = oldest_of(&kept, &page);
     Ok((kept, oldest))
 }
@@ -81,7 +81,7 @@ pub(super) async fn read(
     // The topics of any other rule are delivered live.
     page.messages
         .retain(|it| has_rule(&rules, &part.rules, &it.message.topic));
-    let kept = kept_by(&reader.cluster, &rules, &page);
+    let kept = kept_by(&rules, &page);
     let gap = if follows_gap(part, &page, &kept) {
         Some(("not_kept", page.floor.map(|_| page.complete_from_ms)))
     } else {
@@ -114,7 +114,7 @@ pub(super) async fn read(
 /// Reads only whether the page of a part would come with a notice of a gap.
 pub(super) async fn has_gap(cluster: &Cluster, part: &ReplayPart) -> Result<bool, Error> {
     let (page, rules) = read_with_rules(cluster, part, selection(part, 1)).await?;
-    Ok(follows_gap(part, &page, &kept_by(cluster, &rules, &page)))
+    Ok(follows_gap(part, &page, &kept_by(&rules, &page)))
 }
 
 fn follows_gap(part: &ReplayPart, page: &HistoryPage, kept: &[Kept]) -> bool {
@@ -133,10 +133,7 @@ async fn read_with_rules(
         let page = read_one(cluster, part.cursor.partition, selection.clone()).await?;
         let mut rules = cluster.history.rules();
         rules.retain(|it| part.rules.contains(&it.id));
-        if rules
-            .iter()
-            .all(|it| range_of(cluster, it, &page).is_some())
-        {
+        if rules.iter().all(|it| range_of(it, &page).is_some()) {
             return Ok((page, rules));
         }
         Backoff::Prompt.pause().await;
@@ -147,32 +144,18 @@ async fn read_with_rules(
 }
 
 /// `None` if the rule is not in force in the page's partition.
-fn range_of(cluster: &Cluster, rule: &HistoryRule, page: &HistoryPage) -> Option<HistoryRange> {
-    if !page.ranges.is_empty() {
-        return page.ranges.iter().find(|it| it.rule == rule.id).cloned();
-    }
-    // A replica of release 0.3.0 reports one floor for all rules.
-    let (above, floor_ms) = page.floor?;
-    Some(HistoryRange {
-        rule: rule.id,
-        above,
-        from_ms: floor_ms.min(cluster.clock.later_ms().saturating_sub(retention_ms(rule))),
-        gaps: Vec::new(),
-    })
+fn range_of<'a>(rule: &HistoryRule, page: &'a HistoryPage) -> Option<&'a HistoryRange> {
+    page.ranges.iter().find(|it| it.rule == rule.id)
 }
 
-const fn retention_ms(rule: &HistoryRule) -> u64 {
-    rule.retention_s.saturating_mul(1000)
-}
-
-fn kept_by(cluster: &Cluster, rules: &[HistoryRule], page: &HistoryPage) -> Vec<Kept> {
+fn kept_by(rules: &[HistoryRule], page: &HistoryPage) -> Vec<Kept> {
     let kept = rules.iter().filter_map(|rule| {
-        range_of(cluster, rule, page).map(|range| Kept {
+        range_of(rule, page).map(|range| Kept {
             filter: rule.filter.clone(),
             above: range.above,
             from_ms: range.from_ms,
-            retention_ms: retention_ms(rule),
-            gaps: range.gaps,
+            retention_ms: rule.retention_s.saturating_mul(1000),
+            gaps: range.gaps.clone(),
         })
     });
     kept.collect()
