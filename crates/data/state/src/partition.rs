@@ -12,105 +12,85 @@
 //! other table as an argument. The rules for messages and for topic memberships need several, so
 //! they belong to `MessageHandler` and `MembershipHandler`, which borrow only those.
 
-mod answer;
-mod append;
-mod awaited_history;
+mod archive;
+mod batches;
 pub(crate) mod chats;
 mod command;
-mod connections;
-mod copy_topics;
-mod digest;
-mod effects;
-mod erasure_record;
 mod erasures;
 mod events;
-mod expiries;
-mod fences;
-mod heavy_users;
-mod history;
-mod history_quota;
-mod holdings;
-mod index_refusal;
-mod kept;
-mod keys;
-mod known_erasures;
 mod limits;
-mod loss_flags;
-mod memory;
-mod memory_share;
+mod messages;
 mod outbox;
-mod outbox_numbers;
-mod outbox_space;
-mod predecessors;
-mod publish;
-mod qos0;
-mod queueable;
-mod received;
-mod reserve;
+mod queue;
 mod restore;
-mod retained;
-mod retained_order;
 mod rows;
-mod scheduled;
-mod series;
 mod sessions;
 mod share_groups;
-mod sinks;
-mod skipped;
-mod sorted;
-mod split;
-mod stored_session;
-mod streams;
-mod table;
-mod usage;
+mod takeovers;
 
 use std::collections::HashSet;
 
 use bytes::Bytes;
 
-pub use answer::{AppendAnswer, Attached, Outcome, PartitionAnswer, Rejection, Superseded};
-pub use append::Append;
-pub use awaited_history::AwaitedHistory;
+pub use archive::awaited_history::AwaitedHistory;
+pub use archive::history::{
+    DISORDER_MS_MAX, HistoryCommand, HistoryExtent, HistoryFloor, HistoryGap, HistoryState,
+};
+pub use archive::qos0::Periods;
+pub use archive::series::SeriesSpec;
+pub use archive::sinks::{
+    SinkCommand, SinkCursor, SinkProgress, SinkRule, SinkRules, SinkStep, SinkWindow,
+};
+pub use batches::append::Append;
+pub use batches::skipped::Skip;
+pub use batches::streams::ANSWERS_KEPT;
 pub use chats::memberships::{Backfill, BackfillStep, TopicMemberships};
 pub use chats::push::{OpenRound, PushCursor, PushStep};
+pub use command::answer::{
+    AppendAnswer, Attached, Outcome, PartitionAnswer, Rejection, Superseded,
+};
 pub use command::{
     Assignment, GroupAssignments, OrderedAssignments, PartitionCommand, TopicAssignments,
 };
-pub use connections::{Connections, connection_topic};
-pub use digest::Digest;
-pub use erasure_record::{ErasureRecord, RecordLimits};
+pub use erasures::known::{DigestFilter, KnownErasures};
+pub use erasures::record::{ErasureRecord, RecordLimits};
 pub use erasures::{ERASURE_BYTES_MAX, ErasureProgress, PendingErasure, PendingErasures};
-pub use history::{
-    DISORDER_MS_MAX, HistoryCommand, HistoryExtent, HistoryFloor, HistoryGap, HistoryState,
-};
-pub use index_refusal::IndexRequest;
-pub use kept::Kept;
-pub use known_erasures::{DigestFilter, KnownErasures};
+pub use events::connections::{Connections, connection_topic};
 pub use limits::PartitionLimits;
-pub use memory::StateMemory;
-pub use memory_share::MemoryShare;
+pub use limits::memory::StateMemory;
+pub use limits::memory_share::MemoryShare;
+pub use limits::usage::{HeavyUser, SharedLimit};
+pub use messages::received::retry_digest;
+pub use messages::retained::{Retained, RetainedMessages};
+pub use messages::scheduled::{Schedule, Scheduled};
+pub use outbox::numbers::OutboxNumbers;
 pub use outbox::{Outbox, OutboxBatch};
-pub use outbox_numbers::OutboxNumbers;
-pub use qos0::Periods;
-pub use queueable::{LogMessages, Queueable, Sender, archivable, queueable};
-pub use received::retry_digest;
+pub use queue::index_refusal::IndexRequest;
+pub use queue::kept::Kept;
+pub use queue::queueable::{LogMessages, Queueable, Sender, archivable, queueable};
 pub use restore::Restore;
-pub use retained::{Retained, RetainedMessages};
-pub use scheduled::{Schedule, Scheduled};
-pub use series::SeriesSpec;
+pub use restore::split::Split;
+pub use rows::digest::Digest;
+pub use sessions::stored::{SessionSummary, StoredSession};
 pub use sessions::{
     Loss, NewestMessage, QueuedMessage, Recipient, Recipients, Sessions, TICK_MS_MAX,
 };
 pub use share_groups::{Assigned, ShareGroup, ShareGroups, ShareMember, ShareMemberId};
-pub use sinks::{SinkCommand, SinkCursor, SinkProgress, SinkRule, SinkRules, SinkStep, SinkWindow};
-pub use skipped::Skip;
-pub use split::Split;
-pub use stored_session::{SessionSummary, StoredSession};
-pub use streams::ANSWERS_KEPT;
-pub use usage::{HeavyUser, SharedLimit};
 
 use magpie_codec::PacketId;
 
+use self::archive::history_quota::{DAY_MS, HistoryQuota};
+use self::archive::sinks::Sinks;
+use self::batches::skipped::Skipped;
+use self::batches::streams::Streams;
+use self::erasures::copy_topics::CopyTopics;
+use self::messages::expiries::Expiries;
+use self::messages::keys::Keys;
+use self::messages::received::Received;
+use self::messages::retained_order::Clearings;
+use self::rows::table;
+use self::takeovers::fences::Fences;
+use self::takeovers::predecessors::Predecessors;
 use crate::machine::CHANGED_MAX;
 use crate::{
     ClientId, DecodeError, Epoch, Erasures, NodeIncarnation, PartitionId, Position, Row, RowEdits,
@@ -120,29 +100,29 @@ use crate::{
 /// The state of one partition, of which each replica has a copy.
 #[derive(Debug, Default)]
 pub struct PartitionState {
-    streams: streams::Streams,
+    streams: Streams,
     sessions: Sessions,
-    received: received::Received,
-    keys: keys::Keys,
+    received: Received,
+    keys: Keys,
     events: events::Events,
     push_cursors: chats::push::PushCursors,
-    fences: fences::Fences,
-    predecessors: predecessors::Predecessors,
+    fences: Fences,
+    predecessors: Predecessors,
     connections: Connections,
     share_groups: ShareGroups,
-    skipped: skipped::Skipped,
+    skipped: Skipped,
     retained: RetainedMessages,
-    clearings: retained_order::Clearings,
+    clearings: Clearings,
     scheduled: Schedule,
-    expiries: expiries::Expiries,
+    expiries: Expiries,
     outbox: Outbox,
     kept: Kept,
     erasures: PendingErasures,
-    copy_topics: copy_topics::CopyTopics,
+    copy_topics: CopyTopics,
     erasure_record: ErasureRecord,
     history: HistoryState,
-    history_quota: history_quota::HistoryQuota,
-    sinks: sinks::Sinks,
+    history_quota: HistoryQuota,
+    sinks: Sinks,
     topic_memberships: TopicMemberships,
     limits: PartitionLimits,
     version: Version,
@@ -583,11 +563,11 @@ impl PartitionState {
 
     fn tick(&mut self, elapsed_ms: u32) {
         let changed = &mut self.changed;
-        let day = self.sessions.clock_ms() / history_quota::DAY_MS;
+        let day = self.sessions.clock_ms() / DAY_MS;
         self.sessions.tick(elapsed_ms, changed);
         self.keys.tick(elapsed_ms.min(TICK_MS_MAX), changed);
         self.clearings.tick(self.sessions.clock_ms(), changed);
-        if self.sessions.clock_ms() / history_quota::DAY_MS > day {
+        if self.sessions.clock_ms() / DAY_MS > day {
             self.history_quota.reset(|_| true, changed);
         }
     }

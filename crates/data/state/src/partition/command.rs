@@ -1,12 +1,15 @@
 //! The commands of a partition's Raft log, and their encoding.
+//!
+//! `answer` has the results that their proposers get.
 
+pub(super) mod answer;
 #[rustfmt::skip]
 mod version;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{QoS, TopicName};
 
-use super::append::Append;
+use super::batches::append::Append;
 use super::chats::push::PushStep;
 use super::limits::PartitionLimits;
 use super::sessions::{Loss, QueuedMessage};

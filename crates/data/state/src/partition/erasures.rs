@@ -6,6 +6,13 @@
 //!   │         └ every replica is done, apart from old history: only the *deferred* erasures of topics and users are still pending
 //!   └ every replica is done
 //! ```
+//!
+//! A completed erasure moves to the `record`, from which a restore learns of it (`known`).
+//! `copy_topics` forwards erasures to the copies of messages.
+
+pub(super) mod copy_topics;
+pub(super) mod known;
+pub(super) mod record;
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -14,8 +21,8 @@ use bytes::{BufMut, Bytes};
 use magpie_codec::Text;
 use sha2::{Digest as _, Sha256};
 
-use super::holdings::Holdings;
-use super::reserve::Usage;
+use super::limits::holdings::Holdings;
+use super::limits::reserve::Usage;
 use super::{Changed, table};
 use crate::wire::{finish, read_position, read_u64};
 use crate::{DecodeError, Erasure, Erasures, Position, RecordedErasure, Version};

@@ -4,6 +4,10 @@
 //! A newer event replaces an unpublished one, except that a `connected` event which reports a loss is always published.
 //! While the outbox is short of space, events are delayed: they block nothing, and cause no
 //! CONNECT to be refused. A partition publishes each kind of event to one topic, which keeps them in order.
+//!
+//! The events of connections have a table of their own, in `connections`.
+
+pub(super) mod connections;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

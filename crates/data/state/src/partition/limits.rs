@@ -2,7 +2,16 @@
 //!
 //! The limits are replicated, so that all replicas reject the same records, exactly at the limit: of two CONNECTs that race for the last
 //! session, only one succeeds. The leader [proposes](super::PartitionCommand::SetLimits) the values from its configuration, and its share of memory.
-//! Light users have a [reserve](super::reserve) beyond each limit.
+//! Light users have a [reserve] beyond each limit.
+//!
+//! The submodules count what each user holds, and estimate the memory of the state.
+
+pub(super) mod heavy_users;
+pub(super) mod holdings;
+pub(super) mod memory;
+pub(super) mod memory_share;
+pub(super) mod reserve;
+pub(super) mod usage;
 
 use bytes::{BufMut, Bytes};
 

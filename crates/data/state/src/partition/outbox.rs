@@ -1,6 +1,11 @@
 //! The outbox: a replicated queue of records for other partitions. A batch is removed only after its target has committed it.
+//!
+//! `effects` fills the outbox, `space` divides it among users, and `numbers` checks it in a backup.
 
+mod effects;
+pub(super) mod numbers;
 mod routing;
+pub(super) mod space;
 
 use std::collections::BTreeMap;
 

@@ -2,12 +2,19 @@
 //!
 //! The states may be of different ages, and some may be empty. Everything that refers to the old nodes or to a client's connection ends;
 //! everything else is kept, with its positions.
+//!
+//! `split` then divides the restored states among more partitions.
+
+pub(super) mod split;
 
 use std::collections::HashSet;
 
+use super::PartitionState;
+use super::batches::streams;
 use super::chats::memberships::rebuild_directories;
-use super::retained_order::Clearings;
-use super::{PartitionState, fences, predecessors, received, streams};
+use super::messages::received;
+use super::messages::retained_order::Clearings;
+use super::takeovers::{fences, predecessors};
 use crate::{
     MembershipChange, NodeIncarnation, PartitionId, Position, Version, partition_of, partitions_of,
 };

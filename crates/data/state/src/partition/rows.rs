@@ -1,8 +1,13 @@
 //! The partition's state as rows of a checkpoint or snapshot. Each table encodes its own rows; this module dispatches by the key's first byte.
+//!
+//! `table` assigns those bytes, and `digest` compares the rows of replicas.
+
+pub(super) mod digest;
+pub(super) mod table;
 
 use bytes::Bytes;
 
-use super::{PartitionState, table};
+use super::PartitionState;
 use crate::wire::{Wire, finish, read_u8, read_u32, read_whole};
 use crate::{DecodeError, Row, RowValue, Version};
 

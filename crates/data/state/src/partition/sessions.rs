@@ -28,6 +28,8 @@ mod replays;
 mod restore;
 mod row;
 mod session;
+pub(super) mod sorted;
+pub(super) mod stored;
 mod subscriptions;
 mod table;
 mod timers;
@@ -40,9 +42,9 @@ use bytes::{BufMut, Bytes};
 use magpie_codec::{Text, TopicName};
 
 use self::session::Session;
+use self::stored::{SessionSummary, StoredSession};
 use super::events::{Event, EventKind};
-use super::outbox_space::OutboxSpace;
-use super::stored_session::{SessionSummary, StoredSession};
+use super::outbox::space::OutboxSpace;
 use super::table as tables;
 use crate::wire::{client_of_key, read_u64};
 use crate::{

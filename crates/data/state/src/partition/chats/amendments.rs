@@ -2,7 +2,7 @@
 
 use magpie_codec::AmendmentKind;
 
-use crate::partition::publish::{Dropped, MessageHandler};
+use crate::partition::messages::publish::{Dropped, MessageHandler};
 use crate::partition::{PendingErasure, Rejection};
 use crate::{Erasure, Position, Publish};
 

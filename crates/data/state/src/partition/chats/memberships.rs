@@ -27,10 +27,10 @@ use self::directory::Directory;
 use self::erased_chats::ErasedChats;
 use self::page::Terms;
 use self::users::{User, Users};
-use crate::partition::answer::{self, Outcome};
-use crate::partition::memory::{Headroom, Weight};
+use crate::partition::command::answer::{self, Outcome};
+use crate::partition::limits::memory::{Headroom, Weight};
+use crate::partition::restore::split::Children;
 use crate::partition::sessions::SessionMemory;
-use crate::partition::split::Children;
 use crate::partition::{Changed, Outbox, PartitionLimits, PartitionState, Sessions, table};
 use crate::wire::{finish, read_position};
 use crate::{

@@ -7,7 +7,7 @@ use magpie_codec::{RetainHandling, SubscriptionOptions};
 
 use super::session::{Session, Subscription};
 use super::{Sessions, cursors};
-use crate::partition::memory::Headroom;
+use crate::partition::limits::memory::Headroom;
 use crate::{Basis, PartitionId, Position, StoredSubscription};
 
 /// The most bytes of earlier options in a session's row. Further changes also apply to queued messages. All replicas must use the same

@@ -5,11 +5,12 @@ use magpie_codec::{Message, Text};
 use std::sync::Arc;
 
 use super::super::Changed;
-use super::super::{PartitionLimits, answer};
+use super::super::PartitionLimits;
+use super::super::command::answer;
 use super::session::{Attachment, DelayedWill, Expiry, NEVER, Session, Will};
 use super::{Effect, Sessions, cursors, key, tables};
 use crate::partition::events::EventKind;
-use crate::partition::memory::Headroom;
+use crate::partition::limits::memory::Headroom;
 use crate::{
     ClientId, CloseKind, Condition, Epoch, Extensions, Inflight, NodeIncarnation, Position,
     Publish, Reach, SessionProgress, StoredWill, Version,

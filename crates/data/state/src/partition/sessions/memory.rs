@@ -10,7 +10,7 @@ use magpie_codec::{QoS, TopicFilter};
 use super::Sessions;
 use super::interest::Interest;
 use super::session::{Session, Subscription};
-use crate::partition::memory::Weight;
+use crate::partition::limits::memory::Weight;
 use crate::{ClientId, partitions_of};
 
 // The bytes that each part takes besides its names and messages. All replicas must use the same values.

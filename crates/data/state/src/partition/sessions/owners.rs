@@ -4,9 +4,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use super::session::Session;
-use crate::partition::holdings::Amounts;
-use crate::partition::memory::Weight;
-use crate::partition::reserve::Usage;
+use crate::partition::limits::holdings::Amounts;
+use crate::partition::limits::memory::Weight;
+use crate::partition::limits::reserve::Usage;
 
 /// Users with at least one session here.
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@ use magpie_codec::TopicFilter;
 use super::super::Changed;
 use super::session::Subscription;
 use super::{Sessions, Superseded, key};
-use crate::partition::memory::Headroom;
+use crate::partition::limits::memory::Headroom;
 use crate::{ClientId, Epoch, Inflight, StoredSubscription, Version};
 
 /// The reason why not all subscriptions of a record were stored.

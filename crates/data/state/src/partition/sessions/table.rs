@@ -6,7 +6,7 @@ use std::sync::Arc;
 use magpie_router::Index;
 
 use super::session::Session;
-use crate::partition::sorted::Sorted;
+use super::sorted::Sorted;
 
 /// The capacity that the list of touched slots keeps between commands.
 const TOUCHED_CAPACITY: usize = 1024;

@@ -8,7 +8,7 @@ use magpie_codec::{QoS, RetainHandling, SubscriptionOptions, Text, TopicFilter};
 use super::super::Changed;
 use super::session::{Session, Subscription};
 use super::{Sessions, Superseded, key};
-use crate::partition::memory::Headroom;
+use crate::partition::limits::memory::Headroom;
 use crate::{
     Basis, ClientId, Epoch, MembershipChange, PartitionId, Position, StoredSubscription,
     TopicMembership, any_covering, partitions_of,

@@ -2,8 +2,8 @@
 
 use magpie_codec::{Amendment, AmendmentKind};
 
-use super::super::heavy_users::HeavyUsers;
-use super::super::history_quota::DAY_MS;
+use super::super::archive::history_quota::DAY_MS;
+use super::super::limits::heavy_users::HeavyUsers;
 use super::*;
 use crate::wire::{Wire as _, read_whole};
 use crate::{

@@ -5,7 +5,7 @@ use magpie_codec::Text;
 
 use super::{MembershipHandler, UNCONFIRMED_MAX, Unconfirmed};
 use crate::Position;
-use crate::partition::answer::Outcome;
+use crate::partition::command::answer::Outcome;
 
 impl MembershipHandler<'_> {
     pub(super) fn clear(

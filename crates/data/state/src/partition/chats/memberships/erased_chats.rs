@@ -8,7 +8,7 @@ use magpie_codec::{Text, TopicName};
 
 use super::TopicMemberships;
 use crate::DecodeError;
-use crate::partition::split::Children;
+use crate::partition::restore::split::Children;
 use crate::partition::{Changed, table};
 use crate::wire::{put_text, read_text, read_topic};
 

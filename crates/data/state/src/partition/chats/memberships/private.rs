@@ -2,7 +2,7 @@
 //! needs no confirmation, so it delays no request of the backend. Since data format 8.
 
 use super::{MembershipHandler, Rejection};
-use crate::partition::memory::Headroom;
+use crate::partition::limits::memory::Headroom;
 use crate::{Position, TextChange};
 
 impl MembershipHandler<'_> {

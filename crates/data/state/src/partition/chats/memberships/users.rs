@@ -14,9 +14,9 @@ use smallvec::SmallVec;
 
 use super::page::{Entry, Page, Terms};
 use crate::partition::chats::record::{put_terms, read_terms};
-use crate::partition::holdings::Amounts;
-use crate::partition::memory::Weight;
-use crate::partition::sorted::Sorted;
+use crate::partition::limits::holdings::Amounts;
+use crate::partition::limits::memory::Weight;
+use crate::partition::sessions::sorted::Sorted;
 use crate::partition::{Changed, table};
 use crate::wire::{finish, put_text, read_filter, read_text, read_u32};
 use crate::{DecodeError, FilterHash, MembershipTexts, Row, RowEdit, RowEdits, TopicMembership};
