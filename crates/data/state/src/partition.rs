@@ -79,7 +79,7 @@ pub use share_groups::{Assigned, ShareGroup, ShareGroups, ShareMember, ShareMemb
 
 use magpie_codec::PacketId;
 
-use self::archive::history_quota::{DAY_MS, HistoryQuota};
+use self::archive::history_quota::HistoryQuota;
 use self::archive::sinks::Sinks;
 use self::batches::skipped::Skipped;
 use self::batches::streams::Streams;
@@ -98,6 +98,10 @@ use crate::{
 };
 
 /// The state of one partition, of which each replica has a copy.
+///
+/// The functions that visit all tables name every field, without `..`. A new table therefore does
+/// not compile until it has a decision on its rows, its memory, its timers, the end of a node, the
+/// erasure of a user, a restore and a split.
 #[derive(Debug, Default)]
 pub struct PartitionState {
     streams: Streams,
@@ -227,18 +231,6 @@ impl PartitionState {
         self.streams.live()
     }
 
-    /// Every node incarnation that the state refers to: those that have written, that hold connections or share group members, or that a
-    /// fence waits for. The leader uses it to find all incarnations that it must end.
-    #[must_use]
-    pub fn holders(&self) -> HashSet<NodeIncarnation> {
-        let writers = self.streams.live().chain(self.sessions.holders());
-        writers
-            .chain(self.fences().map(|(_, _, against)| against))
-            .chain(self.predecessors().map(|(_, it)| it.holder))
-            .chain(self.share_groups.holders())
-            .collect()
-    }
-
     /// Each fence with its client, its epoch, and the node incarnation that can lower it.
     pub fn fences(&self) -> impl Iterator<Item = (ClientId, Epoch, NodeIncarnation)> + '_ {
         self.fences.all()
@@ -266,16 +258,6 @@ impl PartitionState {
     #[must_use]
     pub const fn version(&self) -> Version {
         self.version
-    }
-
-    /// Whether a session timer, an idempotency key, a cleared topic or a history quota needs the
-    /// clock to [advance](PartitionCommand::Tick).
-    #[must_use]
-    pub fn has_timers(&self) -> bool {
-        self.sessions.has_timers()
-            || !self.keys.is_empty()
-            || !self.clearings.is_empty()
-            || self.history_quota.has_timers(&self.history)
     }
 
     /// The index up to which the log is no longer read. Messages up to there that are still needed are [kept](Self::kept).
@@ -561,17 +543,6 @@ impl PartitionState {
             .prepare(partitions, emits_events, self.version);
     }
 
-    fn tick(&mut self, elapsed_ms: u32) {
-        let changed = &mut self.changed;
-        let day = self.sessions.clock_ms() / DAY_MS;
-        self.sessions.tick(elapsed_ms, changed);
-        self.keys.tick(elapsed_ms.min(TICK_MS_MAX), changed);
-        self.clearings.tick(self.sessions.clock_ms(), changed);
-        if self.sessions.clock_ms() / DAY_MS > day {
-            self.history_quota.reset(|_| true, changed);
-        }
-    }
-
     fn change_history(&mut self, index: u64, command: HistoryCommand) {
         let limited = Vec::from_iter(self.history.quotas().map(|rule| rule.id));
         self.history.apply(index, command, &mut self.changed);
@@ -595,20 +566,6 @@ impl PartitionState {
             self.version = to;
             self.changed.insert(vec![table::VERSION]);
         }
-    }
-
-    /// Ends a node incarnation: rejects its further batches and releases what it held. One call detaches a limited number of connections,
-    /// to keep `apply` short. The leader repeats the command while the incarnation is among the [holders](Self::holders).
-    fn end_stream(&mut self, stream: NodeIncarnation) {
-        if stream.is_outbox() {
-            return;
-        }
-        self.streams.end(stream, &mut self.changed);
-        self.sessions.end_stream(stream, &mut self.changed);
-        self.fences.end_stream(stream, &mut self.changed);
-        self.predecessors.end_stream(stream, &mut self.changed);
-        self.connections.end_stream(stream, &mut self.changed);
-        self.share_groups.end_stream(stream, &mut self.changed);
     }
 }
 

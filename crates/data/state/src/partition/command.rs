@@ -1,8 +1,11 @@
 //! The commands of a partition's Raft log, and their encoding.
 //!
-//! `answer` has the results that their proposers get.
+//! `answer` has the results that their proposers get. `end_stream` and `tick` apply the two commands
+//! that can concern any table.
 
 pub(super) mod answer;
+mod end_stream;
+mod tick;
 #[rustfmt::skip]
 mod version;
 

@@ -7,6 +7,7 @@ pub(super) mod table;
 
 use bytes::Bytes;
 
+use self::table::Table;
 use super::PartitionState;
 use crate::wire::{Wire, finish, read_u8, read_u32, read_whole};
 use crate::{DecodeError, Row, RowValue, Version};
@@ -26,85 +27,117 @@ impl PartitionState {
         &self,
         is_wanted: impl Fn(u32) -> bool,
     ) -> impl Iterator<Item = Vec<u8>> {
-        self.streams
+        let Self {
+            streams,
+            sessions,
+            received,
+            keys,
+            events,
+            push_cursors,
+            fences,
+            predecessors,
+            connections,
+            share_groups,
+            skipped,
+            retained,
+            clearings,
+            scheduled,
+            expiries,
+            outbox,
+            erasures,
+            copy_topics,
+            erasure_record,
+            history,
+            history_quota,
+            sinks,
+            topic_memberships,
+            // These have one row each, which a method below encodes.
+            limits: _,
+            version: _,
+            // `row_keys` adds these.
+            kept: _,
+            // These are not stored.
+            digest: _,
+            changed: _,
+        } = self;
+        streams
             .keys()
-            .chain(self.sessions.keys(is_wanted))
-            .chain(self.received.keys())
-            .chain(self.keys.row_keys())
-            .chain(self.events.keys())
-            .chain(self.push_cursors.keys())
+            .chain(sessions.keys(is_wanted))
+            .chain(received.keys())
+            .chain(keys.row_keys())
+            .chain(events.keys())
+            .chain(push_cursors.keys())
             .chain(self.configured().map(|_| vec![table::CONFIGURED]))
             .chain(self.limits_value().map(|_| vec![table::LIMITS]))
             .chain(self.version_value().map(|_| vec![table::VERSION]))
-            .chain(self.fences.keys())
-            .chain(self.predecessors.keys())
-            .chain(self.connections.keys())
-            .chain(self.erasures.keys())
-            .chain(self.copy_topics.key())
-            .chain(self.erasure_record.keys())
-            .chain(self.topic_memberships.keys())
-            .chain(self.share_groups.keys())
-            .chain(self.skipped.keys())
-            .chain(self.retained.keys())
-            .chain(self.clearings.keys())
-            .chain(self.scheduled.keys())
-            .chain(self.expiries.key())
-            .chain(self.history.keys())
-            .chain(self.history_quota.keys())
-            .chain(self.sessions.outbox_space.key())
-            .chain(self.sinks.key())
-            .chain(self.outbox.keys())
+            .chain(fences.keys())
+            .chain(predecessors.keys())
+            .chain(connections.keys())
+            .chain(erasures.keys())
+            .chain(copy_topics.key())
+            .chain(erasure_record.keys())
+            .chain(topic_memberships.keys())
+            .chain(share_groups.keys())
+            .chain(skipped.keys())
+            .chain(retained.keys())
+            .chain(clearings.keys())
+            .chain(scheduled.keys())
+            .chain(expiries.key())
+            .chain(history.keys())
+            .chain(history_quota.keys())
+            .chain(sessions.outbox_space.key())
+            .chain(sinks.key())
+            .chain(outbox.keys())
     }
 
     /// The current value of a row; `None` if it was deleted.
     pub(super) fn value(&self, key: &[u8]) -> Option<RowValue> {
         let (table, key) = key.split_first()?;
-        let value = match *table {
-            table::KEPT => return self.kept.value(key),
-            table::STREAM => self.streams.value(key),
-            table::SESSION => self.sessions.value(key),
-            table::COHORT => self.sessions.cohort_value(key),
-            table::CLOCK => self.sessions.clock_value(),
-            table::CONFIGURED => self.outbox.configured_value(),
-            table::LIMITS => self.limits_value(),
-            table::VERSION => self.version_value(),
-            table::RECEIVED | table::RECEIVED_PLACES | table::RECEIVED_DIGESTS => {
+        let value = match Table::of(*table)? {
+            Table::KEPT => return self.kept.value(key),
+            Table::STREAM => self.streams.value(key),
+            Table::SESSION => self.sessions.value(key),
+            Table::COHORT => self.sessions.cohort_value(key),
+            Table::CLOCK => self.sessions.clock_value(),
+            Table::CONFIGURED => self.outbox.configured_value(),
+            Table::LIMITS => self.limits_value(),
+            Table::VERSION => self.version_value(),
+            Table::RECEIVED | Table::RECEIVED_PLACES | Table::RECEIVED_DIGESTS => {
                 self.received.value(*table, key)
             }
-            table::EVENTS => self.events.value(key),
-            table::WAITING => self.events.waiting_value(key),
-            table::COOLDOWN => self.sessions.cooldowns.value(key),
-            table::PUSH_CURSOR => self.push_cursors.value(key),
-            table::KEY => self.keys.value(key),
-            table::KEY_CLOCK => self.keys.clock_value(),
-            table::FENCE => self.fences.value(key),
-            table::PREDECESSOR => self.predecessors.value(key),
-            table::CONNECTION => self.connections.value(key),
-            table::AWAITED_HISTORY => self.history.awaited.map(|it| it.to_row()),
-            table::ERASURE => self.erasures.value(key),
-            table::COPY_TOPICS => self.copy_topics.value(),
-            table::ERASURE_RECORD => self.erasure_record.value(key),
-            table::ERASURE_PAGE => self.erasure_record.page(key),
-            table::SHARE_GROUP => self.share_groups.value(key),
-            table::SKIPPED => self.skipped.value(key),
-            table::RETAINED => return self.retained.value(key).map(RowValue::Bytes),
-            table::CLEARING => self.clearings.value(key),
-            table::SCHEDULED => self.scheduled.value(key),
-            table::EXPIRIES => self.expiries.value(),
-            table::OUTBOX => self.outbox.value(key),
-            table::OUTBOX_USERS => self.sessions.outbox_space.value(),
-            table::TOPIC_MEMBERSHIP
-            | table::MEMBERSHIP_PAGE
-            | table::UNCONFIRMED_USER
-            | table::MEMBER_PARTITIONS
-            | table::SESSION_PARTITIONS
-            | table::ERASED_CHAT
-            | table::DIRECTORY => self.topic_memberships.value(*table, key),
-            table::HISTORY => self.history.value(),
-            table::HISTORY_USERS => self.history_quota.value(key),
-            table::SINKS => self.sinks.value(),
-            table::TRIMMED => self.kept.trimmed_value(),
-            _ => None,
+            Table::EVENTS => self.events.value(key),
+            Table::WAITING => self.events.waiting_value(key),
+            Table::COOLDOWN => self.sessions.cooldowns.value(key),
+            Table::PUSH_CURSOR => self.push_cursors.value(key),
+            Table::KEY => self.keys.value(key),
+            Table::KEY_CLOCK => self.keys.clock_value(),
+            Table::FENCE => self.fences.value(key),
+            Table::PREDECESSOR => self.predecessors.value(key),
+            Table::CONNECTION => self.connections.value(key),
+            Table::AWAITED_HISTORY => self.history.awaited.map(|it| it.to_row()),
+            Table::ERASURE => self.erasures.value(key),
+            Table::COPY_TOPICS => self.copy_topics.value(),
+            Table::ERASURE_RECORD => self.erasure_record.value(key),
+            Table::ERASURE_PAGE => self.erasure_record.page(key),
+            Table::SHARE_GROUP => self.share_groups.value(key),
+            Table::SKIPPED => self.skipped.value(key),
+            Table::RETAINED => return self.retained.value(key).map(RowValue::Bytes),
+            Table::CLEARING => self.clearings.value(key),
+            Table::SCHEDULED => self.scheduled.value(key),
+            Table::EXPIRIES => self.expiries.value(),
+            Table::OUTBOX => self.outbox.value(key),
+            Table::OUTBOX_USERS => self.sessions.outbox_space.value(),
+            Table::TOPIC_MEMBERSHIP
+            | Table::MEMBERSHIP_PAGE
+            | Table::UNCONFIRMED_USER
+            | Table::MEMBER_PARTITIONS
+            | Table::SESSION_PARTITIONS
+            | Table::ERASED_CHAT
+            | Table::DIRECTORY => self.topic_memberships.value(*table, key),
+            Table::HISTORY => self.history.value(),
+            Table::HISTORY_USERS => self.history_quota.value(key),
+            Table::SINKS => self.sinks.value(),
+            Table::TRIMMED => self.kept.trimmed_value(),
         };
         value.map(RowValue::from)
     }
@@ -115,60 +148,60 @@ impl PartitionState {
             return Ok(());
         };
         let table = read_u8(&mut key, "table of a row")?;
-        if table == table::KEPT {
-            return self.kept.load(key);
-        }
-        let value = value
-            .bytes()
-            .ok_or(DecodeError::new("row", "its value is in the log"))?;
-        let value = Bytes::from(value);
-        match table {
-            table::STREAM => self.streams.load(key, value),
-            table::SESSION => self.sessions.load(key, value),
-            table::COHORT => self.sessions.load_cohort(key, value),
-            table::CLOCK => self.sessions.load_clock(value),
-            table::CONFIGURED => self.outbox.load_configured(value),
-            table::LIMITS => self.load_limits(value),
-            table::VERSION => self.load_version(value),
-            table::RECEIVED | table::RECEIVED_PLACES | table::RECEIVED_DIGESTS => {
+        // The state needs only the key of a kept message, whose value may be in the log.
+        let value = if table == table::KEPT {
+            Bytes::new()
+        } else {
+            let value = value.bytes();
+            Bytes::from(value.ok_or(DecodeError::new("row", "its value is in the log"))?)
+        };
+        match Table::of(table).ok_or(DecodeError::new("table of a row", "unknown"))? {
+            Table::KEPT => self.kept.load(key),
+            Table::STREAM => self.streams.load(key, value),
+            Table::SESSION => self.sessions.load(key, value),
+            Table::COHORT => self.sessions.load_cohort(key, value),
+            Table::CLOCK => self.sessions.load_clock(value),
+            Table::CONFIGURED => self.outbox.load_configured(value),
+            Table::LIMITS => self.load_limits(value),
+            Table::VERSION => self.load_version(value),
+            Table::RECEIVED | Table::RECEIVED_PLACES | Table::RECEIVED_DIGESTS => {
                 self.received.load(table, key, value)
             }
-            table::EVENTS => self.events.load(key, value),
-            table::WAITING => self.events.load_waiting(key, value),
-            table::COOLDOWN => self.sessions.cooldowns.load(&key, value),
-            table::PUSH_CURSOR => self.push_cursors.load(&key, value),
-            table::KEY => self.keys.load(key, value),
-            table::KEY_CLOCK => self.keys.load_clock(value),
-            table::FENCE => self.fences.load(key, value),
-            table::PREDECESSOR => self.predecessors.load(key, value),
-            table::CONNECTION => self.connections.load(key, value),
-            table::AWAITED_HISTORY => {
+            Table::EVENTS => self.events.load(key, value),
+            Table::WAITING => self.events.load_waiting(key, value),
+            Table::COOLDOWN => self.sessions.cooldowns.load(&key, value),
+            Table::PUSH_CURSOR => self.push_cursors.load(&key, value),
+            Table::KEY => self.keys.load(key, value),
+            Table::KEY_CLOCK => self.keys.load_clock(value),
+            Table::FENCE => self.fences.load(key, value),
+            Table::PREDECESSOR => self.predecessors.load(key, value),
+            Table::CONNECTION => self.connections.load(key, value),
+            Table::AWAITED_HISTORY => {
                 read_whole(value, "awaited history").map(|it| self.history.awaited = Some(it))
             }
-            table::ERASURE => self.erasures.load(key, value),
-            table::COPY_TOPICS => self.copy_topics.load(value),
-            table::ERASURE_RECORD => self.erasure_record.load(&key, value),
-            table::ERASURE_PAGE => Ok(()),
-            table::SHARE_GROUP => self.share_groups.load(key, value),
-            table::SKIPPED => self.skipped.load(key, value),
-            table::RETAINED => self.retained.load(value),
-            table::CLEARING => self.clearings.load(key, value),
-            table::SCHEDULED => self.scheduled.load(key, value),
-            table::EXPIRIES => self.expiries.load(value),
-            table::OUTBOX => self.outbox.load(key, value),
-            table::OUTBOX_USERS => self.sessions.outbox_space.load(value),
-            table::TOPIC_MEMBERSHIP
-            | table::MEMBERSHIP_PAGE
-            | table::UNCONFIRMED_USER
-            | table::MEMBER_PARTITIONS
-            | table::SESSION_PARTITIONS
-            | table::ERASED_CHAT
-            | table::DIRECTORY => self.topic_memberships.load(table, key, value),
-            table::HISTORY => self.history.load(value),
-            table::HISTORY_USERS => self.history_quota.load(key, value),
-            table::SINKS => self.sinks.load(value),
-            table::TRIMMED => self.kept.load_trimmed(&value),
-            _ => Err(DecodeError::new("table of a row", "unknown")),
+            Table::ERASURE => self.erasures.load(key, value),
+            Table::COPY_TOPICS => self.copy_topics.load(value),
+            Table::ERASURE_RECORD => self.erasure_record.load(&key, value),
+            Table::ERASURE_PAGE => Ok(()),
+            Table::SHARE_GROUP => self.share_groups.load(key, value),
+            Table::SKIPPED => self.skipped.load(key, value),
+            Table::RETAINED => self.retained.load(value),
+            Table::CLEARING => self.clearings.load(key, value),
+            Table::SCHEDULED => self.scheduled.load(key, value),
+            Table::EXPIRIES => self.expiries.load(value),
+            Table::OUTBOX => self.outbox.load(key, value),
+            Table::OUTBOX_USERS => self.sessions.outbox_space.load(value),
+            Table::TOPIC_MEMBERSHIP
+            | Table::MEMBERSHIP_PAGE
+            | Table::UNCONFIRMED_USER
+            | Table::MEMBER_PARTITIONS
+            | Table::SESSION_PARTITIONS
+            | Table::ERASED_CHAT
+            | Table::DIRECTORY => self.topic_memberships.load(table, key, value),
+            Table::HISTORY => self.history.load(value),
+            Table::HISTORY_USERS => self.history_quota.load(key, value),
+            Table::SINKS => self.sinks.load(value),
+            Table::TRIMMED => self.kept.load_trimmed(&value),
         }
     }
 

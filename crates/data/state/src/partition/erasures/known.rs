@@ -122,24 +122,55 @@ impl KnownErasures {
             return;
         }
         state.prepare_sessions();
-        let (filter, changed) = (&self.filter, &mut state.changed);
+        // A table that loses rows here must also lose them to an erasure in a running cluster.
+        let PartitionState {
+            copy_topics,
+            outbox,
+            retained,
+            scheduled,
+            sessions,
+            connections,
+            topic_memberships,
+            changed,
+            // These were handled above.
+            erasures: _,
+            erasure_record: _,
+            kept: _,
+            // `erase_heavy_users` removes the names from these.
+            keys: _,
+            history_quota: _,
+            // Nothing is erased from these.
+            streams: _,
+            received: _,
+            events: _,
+            push_cursors: _,
+            fences: _,
+            predecessors: _,
+            share_groups: _,
+            skipped: _,
+            clearings: _,
+            expiries: _,
+            history: _,
+            sinks: _,
+            limits: _,
+            version: _,
+            digest: _,
+        } = state;
+        let filter = &self.filter;
         // The restore seals these batches after it has numbered the others.
         for recorded in self.all.values().filter(|it| it.at > end) {
-            let copies = &state.copy_topics;
-            copies.forward_recorded(&recorded.erasure, now_ms, &mut state.outbox, changed);
+            copy_topics.forward_recorded(&recorded.erasure, now_ms, outbox, changed);
         }
-        state
-            .retained
-            .erase_if(|message, at| filter.reason(message, at).is_some(), changed);
-        state.scheduled.erase_if(
+        retained.erase_if(|message, at| filter.reason(message, at).is_some(), changed);
+        scheduled.erase_if(
             |message, at| filter.names(message.topic, message.sender, at),
             changed,
         );
         // The erasure of a user has also ended their sessions, without wills, and their memberships.
         let is_erased = |user: &str| filter.names(b"", user.as_bytes(), end);
-        state.sessions.erase_users(is_erased, changed);
-        state.connections.erase_users(is_erased, changed);
-        state.topic_memberships.erase_users(is_erased, changed);
+        sessions.erase_users(is_erased, changed);
+        connections.erase_users(is_erased, changed);
+        topic_memberships.erase_users(is_erased, changed);
         state.erase_heavy_users(|user| filter.names(b"", user, end));
     }
 }

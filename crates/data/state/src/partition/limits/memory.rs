@@ -97,16 +97,50 @@ impl PartitionState {
     /// The estimated memory of the state. It is the same on all replicas.
     #[must_use]
     pub fn memory(&self) -> StateMemory {
+        // A table whose rows name their users must also appear in `weight_of`.
+        let Self {
+            sessions,
+            share_groups,
+            topic_memberships,
+            retained,
+            scheduled,
+            keys,
+            received,
+            outbox,
+            events,
+            connections,
+            erasures,
+            // The index of queued messages counts these.
+            kept: _,
+            // Refusals add to this, and must not use up the reserve.
+            skipped: _,
+            // These are not counted.
+            streams: _,
+            push_cursors: _,
+            fences: _,
+            predecessors: _,
+            clearings: _,
+            expiries: _,
+            copy_topics: _,
+            erasure_record: _,
+            history: _,
+            history_quota: _,
+            sinks: _,
+            limits: _,
+            version: _,
+            digest: _,
+            changed: _,
+        } = self;
         StateMemory {
-            sessions: SessionMemory(&self.sessions).total() + self.share_groups.memory(),
-            memberships: self.topic_memberships.memory(),
-            retained: self.retained.memory(),
-            scheduled: self.scheduled.memory(),
-            keys: self.keys.memory() + self.received.memory(),
-            pending: self.outbox.bytes()
-                + self.events.memory()
-                + self.connections.memory()
-                + self.erasures.bytes() as u64,
+            sessions: SessionMemory(sessions).total() + share_groups.memory(),
+            memberships: topic_memberships.memory(),
+            retained: retained.memory(),
+            scheduled: scheduled.memory(),
+            keys: keys.memory() + received.memory(),
+            pending: outbox.bytes()
+                + events.memory()
+                + connections.memory()
+                + erasures.bytes() as u64,
         }
     }
 
