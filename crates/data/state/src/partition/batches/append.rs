@@ -4,21 +4,18 @@
 //! Duplicate, fenced and rejected messages stay in the log, but are marked for readers to skip. The sender's node acknowledges publishes
 //! from the resulting [`Outcome`]. Nothing is delivered here: tails read the entry afterwards.
 
+mod attachments;
+mod sessions;
+mod share_groups;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::partition::archive::history_quota::{Charge, HistoryQuota};
-use crate::partition::command::answer::{AppendAnswer, Attached, Outcome, Rejection};
-use crate::partition::{PartitionState, PendingErasure};
-
 use super::streams::Sequence;
-use crate::partition::sessions::{AttachError, Ending, NewConnection, SubscribeError, Superseded};
-use crate::partition::share_groups::{Joining, ShareMemberId, TooLarge};
-
+use crate::partition::archive::history_quota::{Charge, HistoryQuota};
+use crate::partition::{AppendAnswer, Outcome, PartitionState, PendingErasure};
 use crate::record::{is_archive_only, skim};
 use crate::wire::{Wire, finish, read, read_bool, read_u32, read_u64};
-use crate::{
-    DecodeError, Epoch, Erasure, NodeIncarnation, Position, Publish, Reach, Record, Version,
-};
+use crate::{DecodeError, Erasure, NodeIncarnation, Position, Publish, Reach, Record, Version};
 
 /// A batch of records, number `seq` of its stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -197,6 +194,7 @@ impl PartitionState {
         Ok(outcome)
     }
 
+    /// Applies one record. A subject with many kinds of records has a module for them.
     fn apply_record(
         &mut self,
         index: u64,
@@ -207,9 +205,7 @@ impl PartitionState {
         outcome: &mut Outcome,
     ) {
         let position = Position::at(index, ordinal);
-        let reports_positions = self.reports_positions();
         let headroom = self.headroom(stream, &record);
-        let memory_full = (ordinal, Rejection::MemoryFull);
         let changed = &mut self.changed;
         match record {
             Record::Publish(publish) => {
@@ -221,163 +217,12 @@ impl PartitionState {
                     outcome,
                 );
             }
-            Record::Attach {
-                client,
-                session_expiry_s,
-                clean_start,
-                will,
-                owner,
-                replaces_foreign,
-                replaces,
-            } => {
-                if let Some(expected) = replaces
-                    && self
-                        .sessions
-                        .attachment(&client)
-                        .is_some_and(|(epoch, _)| epoch != expected)
-                {
-                    return outcome.conflicting.push(ordinal);
-                }
-                let epoch = Epoch::at(index, ordinal);
-                let new = NewConnection {
-                    client: &client,
-                    epoch,
-                    holder: stream,
-                    clean_start,
-                    session_expiry_s,
-                    will: will.as_deref(),
-                    owner: owner.as_deref(),
-                    replaces_foreign,
-                    will_owner: owner.as_ref().filter(|_| reports_positions),
-                };
-                match self.sessions.attach(&new, &self.limits, headroom, changed) {
-                    Ok(attaching) => {
-                        magpie_failpoint::case!(
-                            "a connect follows an unfinished takeover",
-                            self.predecessors
-                                .of(&client)
-                                .iter()
-                                .any(|it| Some(it.holder)
-                                    != attaching.superseded.map(|old| old.holder))
-                        );
-                        outcome.attached.push(Attached {
-                            ordinal,
-                            epoch,
-                            session_present: attaching.session_present,
-                            superseded: attaching.superseded,
-                            supersedes_clean: attaching.superseded.is_some()
-                                && !attaching.was_persistent
-                                && self.version >= Version::CLEAN_TAKEOVERS,
-                            earlier: self.predecessors.of(&client),
-                            owned: attaching.owned,
-                        });
-                        if let Some(old) = attaching.superseded
-                            && self.version >= Version::PREDECESSORS
-                        {
-                            self.predecessors.insert(&client, old, changed);
-                        }
-                    }
-                    // The missing entry in `attached` lets the sender distinguish a full partition from a takeover.
-                    Err(AttachError::Full) => outcome.refused.push(ordinal),
-                    Err(AttachError::MemoryFull) => outcome.rejected.push(memory_full),
-                    Err(AttachError::Foreign) => outcome.foreign.push(ordinal),
-                }
-            }
-            Record::Detach {
-                client,
-                epoch,
-                close_kind,
-                session_expiry_s,
-                last,
-            } => {
-                let ending = Ending {
-                    close_kind,
-                    session_expiry_s,
-                };
-                self.sessions
-                    .detach(&client, epoch, &ending, last.as_deref(), changed);
-                self.predecessors.remove(&client, epoch, changed);
-                self.connections.detach(&client, epoch, changed);
-            }
-            Record::SetExpiry {
-                client,
-                epoch,
-                session_expiry_s,
-            } => self
-                .sessions
-                .set_expiry(&client, epoch, session_expiry_s, changed),
-            Record::ClientSeen { client, at_ms } => {
-                self.sessions.seen(stream, &client, at_ms, changed)
-            }
-            Record::NodeAlive { at_ms } => self.sessions.alive(stream, at_ms, changed),
-            Record::MarkDeleted { client } => {
-                let attach = Epoch::at(index, ordinal.saturating_sub(1));
-                if self.sessions.deleted(&client, attach) {
-                    self.connections.session_deleted(&client, attach, changed);
-                }
-            }
-            Record::Connection(record) => self.apply_connection(position, stream, *record),
-            Record::Subscribe {
-                client,
-                epoch,
-                subscriptions,
-            } => {
-                let done =
-                    self.sessions
-                        .subscribe(&client, epoch, &subscriptions, headroom, changed);
-                outcome.note_subscribed(ordinal, done);
-            }
-            Record::Unsubscribe {
-                client,
-                epoch,
-                filters,
-                inflight,
-            } => {
-                let done = self
-                    .sessions
-                    .unsubscribe(&client, epoch, &filters, &inflight, changed);
-                outcome.refused.extend(done.err().map(|Superseded| ordinal));
-            }
-            Record::SubscribeOffline {
-                client,
-                session,
-                subscriptions,
-                ended,
-            } => {
-                let sessions = &mut self.sessions;
-                let done = sessions.subscribe_offline(
-                    &client,
-                    session,
-                    &subscriptions,
-                    &ended,
-                    headroom,
-                    changed,
-                );
-                outcome.note_subscribed(ordinal, done);
-            }
-            Record::Bind {
-                client,
-                epoch,
-                bindings,
-            } => {
-                let done = self.sessions.bind(&client, epoch, &bindings, changed);
-                outcome.refused.extend(done.err().map(|Superseded| ordinal));
-            }
-            Record::Received {
-                client,
-                epoch,
-                packet_ids,
-            } => {
-                let done = self.sessions.received(&client, epoch, &packet_ids, changed);
-                outcome.refused.extend(done.err().map(|Superseded| ordinal));
-            }
-            Record::Progress {
-                floors,
-                laggards,
-                joined,
-            } => self
-                .sessions
-                .progress(stream, &floors, &laggards, &joined, changed),
+            Record::Schedule(record) => self.message_handler().within(headroom).apply_schedule(
+                position,
+                *record,
+                record_bytes,
+                outcome,
+            ),
             Record::Release {
                 client,
                 session,
@@ -388,110 +233,6 @@ impl PartitionState {
                 }
                 self.received.release(&client, session, packet_id, changed);
             }
-            Record::ReportLost { partition, topics } => {
-                if stream.is_outbox() {
-                    self.sessions.lost_elsewhere(partition, &topics, changed);
-                }
-            }
-            Record::Loss(record) => {
-                crate::partition::sessions::loss_flags::change(&mut self.sessions, &record, changed)
-            }
-            Record::Fence {
-                client,
-                epoch,
-                against,
-            } => {
-                if !self.streams.is_ended(against) {
-                    self.fences.raise(&client, epoch, against, changed);
-                }
-            }
-            Record::Unfence { client, epoch } => self.fences.lower(&client, epoch, stream, changed),
-            Record::FenceStream { stream } if stream.is_outbox() => {}
-            Record::FenceStream { stream } => self.streams.end(stream, changed),
-            Record::SettleShare {
-                client,
-                epoch,
-                deliveries,
-            } => self.sessions.settle(&client, epoch, &deliveries, changed),
-            Record::JoinShare {
-                filter,
-                member,
-                qos,
-                session,
-                in_order,
-            } => {
-                let at = ShareMemberId { stream, member };
-                let joining = Joining {
-                    at,
-                    qos,
-                    session,
-                    in_order,
-                };
-                if headroom.admits(self.share_groups.growth(&filter, &joining)) {
-                    self.share_groups.join(position, &filter, joining, changed);
-                } else {
-                    outcome.rejected.push(memory_full);
-                }
-            }
-            Record::LeaveShare {
-                filter,
-                member,
-                session,
-                sent,
-            } => {
-                let at = ShareMemberId { stream, member };
-                self.share_groups
-                    .leave(&filter, at, session.as_ref(), sent.as_deref(), changed);
-            }
-            Record::DetachShare { member, sent } => {
-                let at = ShareMemberId { stream, member };
-                self.share_groups.part(at, sent.as_deref(), changed);
-            }
-            Record::PauseShare { member, sent } => {
-                let at = ShareMemberId { stream, member };
-                self.share_groups.pause(at, &sent, changed);
-            }
-            Record::ResumeShare { member } => {
-                let at = ShareMemberId { stream, member };
-                self.share_groups.set_paused(at, false, changed);
-            }
-            Record::ShareDone { done } => {
-                for (join_id, positions) in done {
-                    self.share_groups.done(join_id, &positions, changed);
-                }
-            }
-            Record::ShareTooLarge {
-                member,
-                join_id,
-                position,
-                packet_bytes_max,
-            } => {
-                let at = ShareMemberId { stream, member };
-                let too_large = TooLarge {
-                    at,
-                    join_id,
-                    position,
-                    packet_bytes_max,
-                };
-                let is_discarded = self.share_groups.reassign(index, &too_large, changed);
-                outcome.refused.extend(is_discarded.then_some(ordinal));
-            }
-            Record::TopicMembership(record) => {
-                self.membership_handler()
-                    .apply(position, stream, *record, headroom, outcome);
-            }
-            Record::Qos0Lost { loss, preceding } => {
-                self.history.lose_qos0(position, preceding, loss, changed);
-            }
-            Record::Replay(record) => {
-                let is_refused = self.sessions.change_replays(*record, changed).is_err();
-                outcome.refused.extend(is_refused.then_some(ordinal));
-            }
-            Record::CountLost {
-                client,
-                epoch,
-                messages,
-            } => self.sessions.count_lost(&client, epoch, messages, changed),
             Record::Erase { erasure, at_ms } => {
                 let new = PendingErasure::new(erasure, at_ms, None);
                 if !self.erasures.has_capacity_for(&new, self.version) {
@@ -502,27 +243,52 @@ impl PartitionState {
                 }
                 self.message_handler().add_erasure(position, new);
             }
-            Record::Schedule(record) => self.message_handler().within(headroom).apply_schedule(
-                position,
-                *record,
-                record_bytes,
-                outcome,
-            ),
             Record::EraseRetained { topic, owner } => {
                 if !self.retained.erase(topic.as_str(), &owner, changed) {
                     outcome.refused.push(ordinal);
                 }
             }
-        }
-    }
-}
-
-impl Outcome {
-    fn note_subscribed(&mut self, ordinal: u32, result: Result<(), SubscribeError>) {
-        match result {
-            Ok(()) => {}
-            Err(SubscribeError::Superseded) => self.refused.push(ordinal),
-            Err(SubscribeError::MemoryFull) => self.rejected.push((ordinal, Rejection::MemoryFull)),
+            Record::Qos0Lost { loss, preceding } => {
+                self.history.lose_qos0(position, preceding, loss, changed);
+            }
+            Record::Connection(record) => self.apply_connection(position, stream, *record),
+            Record::TopicMembership(record) => {
+                self.membership_handler()
+                    .apply(position, stream, *record, headroom, outcome);
+            }
+            Record::Attach { .. }
+            | Record::Detach { .. }
+            | Record::SetExpiry { .. }
+            | Record::ClientSeen { .. }
+            | Record::NodeAlive { .. }
+            | Record::MarkDeleted { .. }
+            | Record::Fence { .. }
+            | Record::Unfence { .. }
+            | Record::FenceStream { .. } => {
+                attachments::apply(self, position, stream, record, headroom, outcome);
+            }
+            Record::Subscribe { .. }
+            | Record::Unsubscribe { .. }
+            | Record::SubscribeOffline { .. }
+            | Record::Bind { .. }
+            | Record::Received { .. }
+            | Record::Progress { .. }
+            | Record::SettleShare { .. }
+            | Record::Replay(_)
+            | Record::ReportLost { .. }
+            | Record::Loss(_)
+            | Record::CountLost { .. } => {
+                sessions::apply(self, position, stream, record, headroom, outcome);
+            }
+            Record::JoinShare { .. }
+            | Record::LeaveShare { .. }
+            | Record::DetachShare { .. }
+            | Record::PauseShare { .. }
+            | Record::ResumeShare { .. }
+            | Record::ShareDone { .. }
+            | Record::ShareTooLarge { .. } => {
+                share_groups::apply(self, position, stream, record, headroom, outcome);
+            }
         }
     }
 }
