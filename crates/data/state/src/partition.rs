@@ -59,6 +59,7 @@ pub use events::connections::{Connections, connection_topic};
 pub use limits::PartitionLimits;
 pub use limits::memory::StateMemory;
 pub use limits::memory_share::MemoryShare;
+pub use limits::reserve::light_amount_max;
 pub use limits::usage::{HeavyUser, SharedLimit};
 pub use messages::received::retry_digest;
 pub use messages::retained::{Retained, RetainedMessages};

@@ -5,6 +5,8 @@
 
 use std::collections::{HashMap, HashSet};
 
+use magpie_state::partition::light_amount_max;
+
 use super::topics::Publisher;
 
 /// The memory of a message, in the index and among the state's kept positions.
@@ -63,7 +65,7 @@ impl Admission {
     /// Counts a message that takes `bytes`, unless it is refused.
     pub(super) fn admit(&mut self, publisher: Publisher, bytes: u64) -> bool {
         let own = self.amounts.get(&publisher).copied().unwrap_or(0) + bytes;
-        let is_light = own <= (self.heaviest / 2).max(self.reserve / LIGHT_DIVISOR);
+        let is_light = own <= light_amount_max(self.heaviest).max(self.reserve / LIGHT_DIVISOR);
         let limit = if is_light {
             self.reserve_start() + self.reserve
         } else {

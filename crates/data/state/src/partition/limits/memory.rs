@@ -5,6 +5,7 @@
 //! applied the commands, and a change of an estimate needs a new data format.
 
 use super::holdings::Holdings;
+use super::reserve::light_amount_max;
 use crate::partition::messages::retained::SLIGHT_GROWTH_BYTES;
 use crate::partition::sessions::{SessionMemory, settle_memory};
 use crate::partition::{PartitionState, ShareMemberId};
@@ -161,7 +162,7 @@ impl PartitionState {
         let weight = self.weight_of(&payer);
         // The index and the partitions that have borrowed each count as one user.
         let heaviest = weight.heaviest.max(share.index_claim).max(share.lent());
-        let while_light = (heaviest / 2).saturating_sub(weight.own);
+        let while_light = light_amount_max(heaviest).saturating_sub(weight.own);
         let limit = share.state_ceiling().saturating_add(share.reserve());
         let as_light = limit.saturating_sub(total).min(while_light);
         // The other half of the reserve stays with light users.

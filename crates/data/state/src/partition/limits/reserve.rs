@@ -6,6 +6,15 @@
 
 use crate::Version;
 
+/// The most that a user may hold and still be light, if the heaviest user holds `heaviest`.
+///
+/// The counted limits, the ceiling of memory and the index of queued messages all use this rule.
+/// `apply` decides by it, so a change needs a new data format.
+#[must_use]
+pub const fn light_amount_max(heaviest: u64) -> u64 {
+    heaviest / 2
+}
+
 /// The use of one limit, as it concerns one user.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Usage {
@@ -24,7 +33,7 @@ impl Usage {
         if excess == 0 {
             return true;
         }
-        let is_light = self.own + more <= self.heaviest / 2;
+        let is_light = self.own + more <= light_amount_max(self.heaviest);
         let reserve = self.heaviest.min(limit);
         version >= Version::FAIR_SHARES && is_light && excess <= reserve
     }
