@@ -173,7 +173,7 @@ impl ControlState {
         &self.founders
     }
 
-    /// The nodes that have an online subscriber, by filter. Since data format 5, plain routes outlive their incarnation until they are withdrawn.
+    /// The nodes that have an online subscriber, by filter. Plain routes outlive their incarnation until they are withdrawn.
     #[must_use]
     pub const fn routes(&self) -> &RouteTable<NodeId> {
         &self.routes
@@ -227,7 +227,7 @@ impl ControlState {
 
     /// Why `member` must not join in place of `replaces`: the cluster is full, or the member to be replaced is back.
     ///
-    /// The proposer checks this in every data format. Since data format 4, `apply` checks it again, which closes the race with other commands.
+    /// The proposer checks this. From data format 4 on, `apply` checks it again, which closes the race with other commands.
     #[must_use]
     pub fn join_refusal(&self, member: &Member, replaces: Option<NodeId>) -> Option<String> {
         match replaces.and_then(|old| self.members.get(&old)) {

@@ -1,5 +1,5 @@
 //! History rules: which topics have history, and how much. The control group owns them, and each partition's leader copies them into its
-//! log. Since data format 4.
+//! log.
 
 mod restrictions;
 
@@ -50,16 +50,15 @@ pub struct HistoryRule {
     pub bytes_max: u64,
     /// When it was created, in Unix milliseconds.
     pub created_ms: u64,
-    /// How long a sender may edit or delete a message, in seconds; 0 if the rule enables no edits. Since data format 5.
+    /// How long a sender may edit or delete a message, in seconds; 0 if the rule enables no edits.
     pub edit_within_s: u64,
-    /// Whether an erasure publishes a notice to the topics that it concerns. Since data format 6.
+    /// Whether an erasure publishes a notice to the topics that it concerns.
     pub announces_erasures: bool,
-    /// Whether it keeps the QoS 0 messages too. Since data format 8.
+    /// Whether it keeps the QoS 0 messages too.
     pub stores_qos0: bool,
-    /// The bytes that one user may add to each partition's history per day; 0 for no limit. Since
-    /// data format 7.
+    /// The bytes that one user may add to each partition's history per day; 0 for no limit.
     pub user_bytes_per_day: u64,
-    /// The messages that clients may not publish to its topics. Since data format 8.
+    /// The messages that clients may not publish to its topics.
     pub restrictions: Restrictions,
 }
 

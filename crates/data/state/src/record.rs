@@ -97,7 +97,7 @@ pub enum Record {
         /// [`Outcome::foreign`](crate::partition::Outcome::foreign).
         owner: Option<Text>,
         /// Whether the client id is reserved for `owner`. A session of another user, or of an
-        /// anonymous client, then ends as with Clean Start. Since data format 8.
+        /// anonymous client, then ends as with Clean Start.
         replaces_foreign: bool,
         /// The epoch of the only connection that this attach may take over; epoch 0 stands for none. If the client has another one, the attach has no
         /// effect and is listed in [`Outcome::conflicting`](crate::partition::Outcome::conflicting). `None` takes over any.

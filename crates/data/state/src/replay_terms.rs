@@ -1,5 +1,5 @@
 //! The messages that a replay has promised to its client in one partition. A later step, or a later connection, reports a gap if it cannot
-//! deliver them. Stored since data format 5.
+//! deliver them.
 
 use bytes::{BufMut, Bytes};
 

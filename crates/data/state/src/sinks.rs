@@ -1,5 +1,5 @@
 //! The definitions of sinks, which the control group owns. Each partition's leader copies the [part](SinkRules) that decides what a sink
-//! collects into its log; destinations and their secrets stay here. Since data format 4.
+//! collects into its log; destinations and their secrets stay here.
 
 use std::fmt;
 
@@ -51,7 +51,7 @@ pub struct Sink {
     pub pause: Option<SinkPause>,
     /// A suspended sink has exceeded its budget. It sends its backlog, but collects no new messages.
     pub is_suspended: bool,
-    /// Whether it gets the QoS 0 messages too. Since data format 8.
+    /// Whether it gets the QoS 0 messages too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stores_qos0: bool,
 }

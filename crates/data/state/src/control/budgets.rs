@@ -1,4 +1,4 @@
-//! The memory that members offer for replicated state, and its division. Since data format 8.
+//! The memory that members offer for replicated state, and its division.
 //!
 //! A budget is stored until its member is removed. A node that is down must be able to return with
 //! all its replicas.

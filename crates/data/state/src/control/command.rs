@@ -102,7 +102,7 @@ pub enum ControlCommand {
     Routes {
         /// The node that the subscribers are connected to.
         node: NodeId,
-        /// The node's incarnation. The command is refused unless it is the current one. Since data format 5, the routes of a node that is down or
+        /// The node's incarnation. The command is refused unless it is the current one. The routes of a node that is down or
         /// removed may be withdrawn with any incarnation.
         incarnation: Incarnation,
         /// The changes, in order.
@@ -160,7 +160,7 @@ pub struct RouteChange {
     /// The Topic Filter, which may be shared.
     pub filter: TopicFilter,
     /// The number of members of a share group, or 1 for any number of other subscribers. 0 removes the route.
-    /// Since data format 8, the number of members may have the flag [`IN_ORDER`](magpie_router::IN_ORDER).
+    /// The number of members may have the flag [`IN_ORDER`](magpie_router::IN_ORDER).
     pub members: u32,
 }
 

@@ -1,6 +1,6 @@
 //! Changes the routes of the direct class.
 //!
-//! Removing a million routes in one command would block every node for seconds. So since data format 5, the end of an incarnation removes only
+//! Removing a million routes in one command would block every node for seconds. So the end of an incarnation removes only
 //! its share groups. Its plain routes merely cause needless forwarding, and later commands withdraw them in batches.
 
 use magpie_codec::TopicFilter;

@@ -82,7 +82,7 @@ impl FromIterator<(NodeId, String)> for Zones {
 }
 
 impl ControlState {
-    /// The recorded zones of the members. Empty before data format 4.
+    /// The recorded zones of the members.
     #[must_use]
     pub const fn zones(&self) -> &Zones {
         &self.zones

@@ -1,7 +1,7 @@
 //! The kinds of messages that a history rule refuses from clients, because they harm other users.
 //!
 //! A node checks them before it accepts a message, so that a refused one costs no commit and is not
-//! delivered directly. Partitions ignore them. Since data format 8.
+//! delivered directly. Partitions ignore them.
 
 use magpie_codec::QoS;
 use serde::{Deserialize, Serialize};

@@ -193,7 +193,7 @@ pub enum PartitionCommand {
         events: Vec<Publish>,
     },
     /// Publishes withdrawals of push events, and moves their
-    /// [cursor](super::PartitionState::withdrawal_cursor). Since data format 8.
+    /// [cursor](super::PartitionState::withdrawal_cursor).
     Withdraw(Box<PushStep>),
     /// Makes each replica compute a [digest](super::PartitionState::digest) of one part of its rows, so that the replicas can be compared.
     ComputeDigest {

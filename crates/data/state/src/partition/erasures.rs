@@ -1,4 +1,4 @@
-//! The pending erasures of a partition, from their commit until every replica has cleared its disk. See ADRs 26 and 46. Since data format 4.
+//! The pending erasures of a partition, from their commit until every replica has cleared its disk. See ADRs 26 and 46.
 //!
 //! ```text
 //!   cleared ≤ forgotten ≤ released ≤ the newest erasure
@@ -49,7 +49,7 @@ pub struct PendingErasure {
     pub erasure: Erasure,
     /// When it was requested, in Unix milliseconds.
     pub at_ms: u64,
-    /// For a delete over MQTT: a digest of the user name. Since data format 5.
+    /// For a delete over MQTT: a digest of the user name.
     pub(super) user: Option<u64>,
 }
 
@@ -85,7 +85,7 @@ pub struct ErasureProgress {
 pub struct PendingErasures {
     by_position: BTreeMap<Position, PendingErasure>,
     progress: ErasureProgress,
-    /// From this position on, the erasures of users await their notices. Since data format 7.
+    /// From this position on, the erasures of users await their notices.
     unannounced: Option<Position>,
     /// Derived from `by_position`, as are the sizes.
     index: Erasures,

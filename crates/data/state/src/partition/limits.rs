@@ -31,9 +31,9 @@ pub struct PartitionLimits {
     /// The total size of the records in the outbox. Beyond it, due wills and session ends are deferred, and attaches that cannot defer them
     /// are rejected.
     pub outbox_bytes_max: u64,
-    /// The number of stored [idempotency keys](crate::PublishKey). Since data format 2.
+    /// The number of stored [idempotency keys](crate::PublishKey).
     pub keys_max: u64,
-    /// The memory of a replica; `None` if it is unlimited. Since data format 8.
+    /// The memory of a replica; `None` if it is unlimited.
     pub memory: Option<MemoryShare>,
 }
 

@@ -1,4 +1,4 @@
-//! The records from which a partition derives connection events. Since data format 8.
+//! The records from which a partition derives connection events.
 
 use magpie_codec::Text;
 

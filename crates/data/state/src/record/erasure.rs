@@ -1,4 +1,4 @@
-//! An erasure, and a set of them by which readers filter messages. Since data format 4.
+//! An erasure, and a set of them by which readers filter messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub enum Erasure {
     Topic(TopicName),
     /// All messages that a user sent.
     Sender(Text),
-    /// All messages that have expired. Readers hide those anyway, so it only removes them from the disks. Since data format 5.
+    /// All messages that have expired. Readers hide those anyway, so it only removes them from the disks.
     Expired {
         /// The earlier reading of cluster time, in Unix milliseconds.
         until_ms: u64,
@@ -30,7 +30,7 @@ pub enum Erasure {
         is_urgent: bool,
     },
     /// As leftovers that are not urgent, including the memberships that have ended. It follows the
-    /// erasure of a topic, whose members are in all partitions. Since data format 7.
+    /// erasure of a topic, whose members are in all partitions.
     FormerMembers,
     /// The messages of a topic that repeat the text of a [source](Source) with this key. The
     /// partition of that source sends it. Since data format 9.

@@ -53,7 +53,7 @@ pub struct Inflight {
     /// The share group member that the message is assigned to, if any. No cursor covers such a message. QoS 2 only.
     pub share: Option<JoinId>,
     /// The subscription that this copy of the message is for, as the inbox encodes it; 0 if that is not recorded. A message is done when all
-    /// its copies are. Since data format 4.
+    /// its copies are.
     pub copy: u32,
 }
 

@@ -35,16 +35,16 @@ pub struct Publish {
     pub published_ms: u64,
     /// Identifies duplicates of a QoS 2 message from a persistent session.
     pub dedup: Option<Dedup>,
-    /// The publisher's idempotency key. Since data format 2.
+    /// The publisher's idempotency key.
     pub key: Option<PublishKey>,
     /// The publisher's user name, for a retained message in data formats 2 and 3. Later messages have a [sender](Message::sender) instead.
     pub owner: Option<Text>,
     /// If a check has replaced the payload: the [digest](crate::partition::retry_digest) of the message as it was sent. The [`key`](Self::key) then
-    /// describes that message too. Since data format 5.
+    /// describes that message too.
     pub original: Option<u64>,
-    /// Since data format 5.
+    /// The condition on which the message takes effect, if it has one.
     pub condition: Option<Condition>,
-    /// Whether history quotas do not apply to its sender. Since data format 8.
+    /// Whether history quotas do not apply to its sender.
     pub is_exempt: bool,
     /// The fields since data format 9.
     pub extensions: Extensions,
@@ -60,13 +60,13 @@ pub enum Condition {
     /// This is the scheduled message that was added at this position. It must still be waiting, and stops waiting now.
     Scheduled(Position),
     /// This is a will, whose client must still have the permission. `apply` cannot know that, so
-    /// the leader that sends it from the outbox checks and removes this. Since data format 7.
+    /// the leader that sends it from the outbox checks and removes this.
     ///
-    /// From format 8 on, it has the key of the client's certificate, which may be banned by then.
+    /// It has the key of the client's certificate, which may be banned by then.
     /// A scheduled message keeps that key in this way too, while it waits.
     Permitted(Permit, Option<KeyHash>),
     /// The leader has [found](crate::partition::Append::refuse_queueable) no memory to queue this
-    /// message. It is rejected, unless it repeats one that is stored. Since data format 8.
+    /// message. It is rejected, unless it repeats one that is stored.
     IndexFull,
 }
 

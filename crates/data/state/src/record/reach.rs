@@ -17,8 +17,7 @@ pub enum Reach {
     /// the direct class.
     RetainedOnly,
     /// The record is the copy of a QoS 0 message for history and sinks. Subscribers receive the
-    /// message through the direct class, and its RETAIN flag changes no retained message. Since
-    /// data format 8.
+    /// message through the direct class, and its RETAIN flag changes no retained message.
     ArchiveOnly,
 }
 

@@ -1,4 +1,4 @@
-//! An erasure as the record of erasures has it, with a digest in place of the name. Since data format 5.
+//! An erasure as the record of erasures has it, with a digest in place of the name.
 
 use bytes::{BufMut, Bytes};
 use magpie_codec::{Text, TopicName};

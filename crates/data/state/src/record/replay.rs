@@ -1,4 +1,4 @@
-//! The replays of a persistent session (`$from/` subscriptions), and their progress. Since data format 4.
+//! The replays of a persistent session (`$from/` subscriptions), and their progress.
 //!
 //! A connection sends history in steps of a few pages. It commits each step before it sends it, and begins the next one when the client has
 //! acknowledged everything. So the next connection reads the open step again, and skips what the session lists as sent.
@@ -53,7 +53,7 @@ pub struct ReplayCursor {
     pub is_last: bool,
     /// The most messages of the page that begins here, if it belongs to the open step; otherwise 0.
     pub open: u32,
-    /// The messages that the replay has promised. Since data format 5.
+    /// The messages that the replay has promised.
     pub terms: ReplayTerms,
 }
 
@@ -80,7 +80,7 @@ pub enum ReplayChange {
         /// The cursors that have changed, each with the number of its replay. A later entry wins.
         cursors: Vec<(u32, ReplayCursor)>,
     },
-    /// [Ends](Replay::end) the replays with these numbers, whose subscriptions stay. Each is removed once it is finished. Since data format 5.
+    /// [Ends](Replay::end) the replays with these numbers, whose subscriptions stay. Each is removed once it is finished.
     End(Vec<u32>),
 }
 

@@ -1,4 +1,4 @@
-//! The records that schedule a message for later, or cancel that. Since data format 5.
+//! The records that schedule a message for later, or cancel that.
 
 use magpie_codec::{Text, TopicName};
 
@@ -38,7 +38,7 @@ pub enum ScheduleRecord {
     /// Removes all messages of a user.
     CancelUser(Text),
     /// Commits the [erasure](crate::Erasure::Message) of a scheduled message, so that no restore brings it back either. It is
-    /// [refused](crate::partition::Outcome::refused), but still erases, if the message is not waiting any more. Since data format 6.
+    /// [refused](crate::partition::Outcome::refused), but still erases, if the message is not waiting any more.
     Erase {
         /// The message's topic.
         topic: TopicName,

@@ -23,7 +23,7 @@ pub struct StoredSubscription {
     pub basis: Basis,
 }
 
-/// How a subscription relates to its user's topic memberships. All but `Own` are since data format 4.
+/// How a subscription relates to its user's topic memberships.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Basis {
     /// It does not depend on a membership.

@@ -19,10 +19,9 @@ pub struct StoredWill {
     /// The time of the CONNECT, in Unix milliseconds. It is the message's publish time until the leader that sends it replaces it.
     pub publish_ms: u64,
     /// Decides how the permission is checked again when the will is due. Without it, the will is
-    /// published in any case. Since data format 7.
+    /// published in any case.
     pub permit: Option<Permit>,
     /// The key of the client's certificate. A will with a permit is checked against its bans too.
-    /// Since data format 8.
     pub client_key: Option<KeyHash>,
     /// See [`Publish::is_exempt`](super::Publish::is_exempt).
     pub is_exempt: bool,

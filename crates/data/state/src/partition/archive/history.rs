@@ -1,5 +1,5 @@
 //! The replicated part of history: the rules, and which messages each one lacks. The messages are in each replica's own files, and readers
-//! filter them by this state, so that all replicas answer alike. Since version 4; gaps since data format 5.
+//! filter them by this state, so that all replicas answer alike.
 
 use std::collections::BTreeMap;
 
@@ -60,7 +60,7 @@ pub enum HistoryCommand {
         /// The new floor. It never goes back.
         floor: HistoryFloor,
     },
-    /// As [`Floor`](Self::Floor), with the position of the last dropped message. Since data format 5.
+    /// As [`Floor`](Self::Floor), with the position of the last dropped message.
     Drop {
         /// The rule's id.
         rule: u64,
@@ -69,14 +69,14 @@ pub enum HistoryCommand {
         /// See [`HistoryExtent::last_missing`].
         last_missing: Position,
     },
-    /// Records that messages may be lost. Repeating it does no harm. Since data format 5.
+    /// Records that messages may be lost. Repeating it does no harm.
     Gap {
         /// The rule's id.
         rule: u64,
         /// The range of the messages.
         gap: HistoryGap,
     },
-    /// Ends the wait for [history from a backup](AwaitedHistory). What no replica has by then is lost. Since data format 6.
+    /// Ends the wait for [history from a backup](AwaitedHistory). What no replica has by then is lost.
     EndWait,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! History is dropped in whole files, so its budget cannot take from one user alone. The partition
 //! refuses that user's messages instead. Days follow the partition's logical clock, which a wrong
-//! wall clock cannot move. Since data format 7.
+//! wall clock cannot move.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The parts of the log in which history rules and sinks store QoS 0 messages. Since data format 8.
+//! The parts of the log in which history rules and sinks store QoS 0 messages.
 //!
 //! Each replica copies its log into files at its own pace, and again after a restart. The present
 //! value of the option therefore cannot decide on a message, or the replicas' files would differ.

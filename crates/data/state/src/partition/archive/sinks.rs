@@ -1,5 +1,5 @@
 //! The filters and the delivery cursor of each sink in a partition. A sink's backlog is a [series](crate::partition::SeriesSpec) in each replica's
-//! files. Since data format 4.
+//! files.
 //!
 //! ```text
 //!    history      start       done          window.upto                 applied

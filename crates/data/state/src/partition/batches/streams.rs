@@ -27,7 +27,7 @@ struct Stream {
     last: u64,
     /// The sequence numbers and outcomes of the latest batches, oldest first. [Plain](Outcome::is_empty) outcomes are left out.
     outcomes: VecDeque<(u64, Outcome)>,
-    /// The log indexes of the latest batches, oldest first. Since data format 2.
+    /// The log indexes of the latest batches, oldest first.
     indexes: VecDeque<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! The topic memberships of the users whose names hash to this partition. Since data format 4.
+//! The topic memberships of the users whose names hash to this partition.
 //!
 //! A change takes effect here first, and the outbox carries it to the partitions with the user's sessions. The user stays *unconfirmed* until
 //! the leader has seen those batches committed and every node has updated its connections. A *revision* is the position of a change.

@@ -46,7 +46,7 @@ pub struct PushStep {
 #[derive(Debug, Clone, Default)]
 pub(in crate::partition) struct PushCursors {
     events: Option<PushCursor>,
-    /// It exists only together with the other one. Since data format 8.
+    /// It exists only together with the other one.
     withdrawals: Option<PushCursor>,
 }
 

@@ -1,4 +1,4 @@
-//! Topic memberships and their records. Since data format 4.
+//! Topic memberships and their records.
 //!
 //! A topic membership subscribes all sessions of a user to a Topic Filter, and permits them to read it. It is unrelated to the members of a
 //! share group ([`JoinId`](crate::JoinId)) and to the members of the cluster.
@@ -35,11 +35,11 @@ pub struct TopicMembership {
     pub start: MembershipStart,
     /// A change of the options keeps this too.
     pub marker: Marker,
-    /// Since data format 8. A read from another node has only the texts that it asks for.
+    /// A read from another node has only the texts that it asks for.
     pub texts: MembershipTexts,
 }
 
-/// A user's read position and mute in a chat. A chat is a membership without a wildcard. Since data format 5.
+/// A user's read position and mute in a chat. A chat is a membership without a wildcard.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Marker {
     /// The highest position that was marked as read. See [`TopicMembership::read`].
@@ -50,10 +50,9 @@ pub struct Marker {
     /// the join. A data format below 6 leaves it at 0.
     pub changed_at: u64,
     /// The [receipt](TopicMembership::receipt), if it is not the one that the option `receipts`
-    /// implies. It takes space only after that option has changed. Since data format 7.
+    /// implies. It takes space only after that option has changed.
     pub(crate) stored_receipt: Option<Position>,
-    /// The user has cleared the chat up to this position, or it is [`Position::START`]. Since data
-    /// format 7.
+    /// The user has cleared the chat up to this position, or it is [`Position::START`].
     pub cleared: Position,
 }
 
@@ -66,7 +65,7 @@ pub struct MembershipOptions {
     pub may_publish: bool,
     /// How much history the user may read.
     pub history: VisibleHistory,
-    /// Whether the user shows its marker, and may read those of others who do. Since data format 5.
+    /// Whether the user shows its marker, and may read those of others who do.
     pub receipts: bool,
 }
 
@@ -137,7 +136,7 @@ pub enum TopicMembershipRecord {
         /// The limits for a new membership.
         limits: MembershipLimits,
         /// Set if the proposer has [entered](DirectoryRecord::AddMembers) this partition in that of the chat: a commit index of this partition
-        /// from before that. Since data format 6.
+        /// from before that.
         registered: Option<u64>,
     },
     /// Changes where a chat has members, or where a user has sessions.
@@ -180,7 +179,7 @@ pub enum TopicMembershipRecord {
         subscriptions: Vec<StoredSubscription>,
     },
     /// Changes a [`Marker`], in the partition of the user name. The record is `refused` without the membership, and among the `duplicates`
-    /// if it changes nothing. Since data format 5.
+    /// if it changes nothing.
     Mark {
         /// The user name.
         user: Text,
@@ -191,7 +190,7 @@ pub enum TopicMembershipRecord {
         /// `None` keeps the mute as it is.
         muted_until_ms: Option<u64>,
     },
-    /// Changes the chats that await the notice of a user's erasure, in the partition of the user name. Since data format 6.
+    /// Changes the chats that await the notice of a user's erasure, in the partition of the user name.
     ErasedChats {
         /// The user name.
         user: Text,
@@ -202,7 +201,7 @@ pub enum TopicMembershipRecord {
     },
     /// Raises [`Marker::cleared`], in the partition of the user name. The record is `refused`
     /// without the membership, among the `duplicates` if it changes nothing, and `conflicting` if
-    /// the proposer must try again. Since data format 7.
+    /// the proposer must try again.
     Clear {
         /// The user name.
         user: Text,
@@ -212,7 +211,7 @@ pub enum TopicMembershipRecord {
         upto: Position,
     },
     /// A [`Change`](Self::Change) with a condition or data, and with the same outcomes. It is among
-    /// the `duplicates` if its condition fails. Since data format 8.
+    /// the `duplicates` if its condition fails.
     Request {
         /// The request.
         request: MembershipRequest,
@@ -227,7 +226,7 @@ pub enum TopicMembershipRecord {
     },
     /// Changes [`MembershipTexts::private`], in the partition of the user name. The record is
     /// `refused` without the membership, among the `duplicates` if it changes nothing, and
-    /// `rejected` at the ceiling of memory. Since data format 8.
+    /// `rejected` at the ceiling of memory.
     Private {
         /// The user name.
         user: Text,

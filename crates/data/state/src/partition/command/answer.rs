@@ -25,7 +25,7 @@ pub enum AppendAnswer {
     Duplicate {
         /// The outcome of the original.
         outcome: Outcome,
-        /// The log index of the original. Since data format 2.
+        /// The log index of the original.
         index: Option<u64>,
     },
     /// An earlier batch is missing. Nothing changed, and the sender must resume at `last + 1`.
@@ -51,12 +51,11 @@ pub struct Outcome {
     pub foreign: Vec<u32>,
     /// The results of the accepted attaches.
     pub attached: Vec<Attached>,
-    /// The position of the original of each [duplicate](Self::duplicates), where it is known. Since data format 2.
+    /// The position of the original of each [duplicate](Self::duplicates), where it is known.
     pub originals: Vec<(u32, Position)>,
     /// Publishes that were rejected because their idempotency key belongs to another message. Other records document when they conflict.
-    /// Since data format 2.
     pub conflicting: Vec<u32>,
-    /// Records that were rejected for another reason. Since data format 5.
+    /// Records that were rejected for another reason.
     pub rejected: Vec<(u32, Rejection)>,
 }
 
@@ -73,12 +72,12 @@ pub enum Rejection {
     ScheduleFull = 4,
     /// The user has too many scheduled messages in the partition.
     UserScheduleFull = 5,
-    /// The user has used up today's quota of a history rule. Since data format 7.
+    /// The user has used up today's quota of a history rule.
     HistoryQuota = 6,
     /// The state has reached its [ceiling](crate::partition::MemoryShare). This also rejects an attach, a
-    /// subscription, or a join. Since data format 8.
+    /// subscription, or a join.
     MemoryFull = 7,
-    /// The index of queued messages has reached its ceiling. Since data format 8.
+    /// The index of queued messages has reached its ceiling.
     IndexFull = 8,
 }
 
@@ -106,9 +105,9 @@ pub struct Attached {
     pub session_present: bool,
     /// The attachment that this one replaced.
     pub superseded: Option<Superseded>,
-    /// Whether the session of that attachment was not persistent. Since data format 7.
+    /// Whether the session of that attachment was not persistent.
     pub supersedes_clean: bool,
-    /// The newest connection on each holder that an earlier attach replaced, and that has not detached yet. Since data format 5.
+    /// The newest connection on each holder that an earlier attach replaced, and that has not detached yet.
     pub earlier: Vec<Superseded>,
     /// The number of sessions that the user now owns in this partition. It is 0 if the client already had a session or gave no user name.
     pub owned: u32,

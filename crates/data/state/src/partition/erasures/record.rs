@@ -1,4 +1,4 @@
-//! The record of a partition's completed erasures, which a restore applies to older sources. See ADR 36. Since data format 5.
+//! The record of a partition's completed erasures, which a restore applies to older sources. See ADR 36.
 //!
 //! It consists of numbered pages. A page's row is written once, and then stays in the store: the state keeps only its summary.
 
@@ -20,7 +20,7 @@ const ERASURE_BYTES: u64 = 67;
 const OWN_PAGE_ERASURES_MIN: usize = 16;
 /// In a full record, the separate pages of one user keep at most one of this many parts.
 const USER_PARTS: u64 = 16;
-/// The [kind](kind_of) of the deletes of clients. Since data format 7.
+/// The [kind](kind_of) of the deletes of clients.
 const CLIENT_DELETES: u8 = 3;
 
 /// The limits on a partition's record of erasures.
@@ -37,13 +37,13 @@ pub struct RecordLimits {
 #[derive(Debug, Clone, Default)]
 pub struct ErasureRecord {
     summaries: BTreeMap<u64, Summary>,
-    /// By page: the digest of the user, if it is a separate page. Since data format 7.
+    /// By page: the digest of the user, if it is a separate page.
     owners: BTreeMap<u64, u64>,
     /// The pages that no checkpoint has taken yet.
     unwritten: BTreeMap<u64, Vec<u8>>,
     /// The newest erasure of messages that is neither pending nor recorded. `None` before the record has begun.
     unrecorded: Option<Position>,
-    /// When the newest erasure that was dropped for lack of space had been completed; 0 if none was. Since data format 6.
+    /// When the newest erasure that was dropped for lack of space had been completed; 0 if none was.
     overflowed_ms: u64,
     /// The log index of the last change since this replica started. It is not stored.
     changed_at: u64,

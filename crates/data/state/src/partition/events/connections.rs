@@ -1,5 +1,4 @@
-//! The connections whose event on `$events/connections/CLIENT` is not published yet. Since data
-//! format 8; see ADR 75.
+//! The connections whose event on `$events/connections/CLIENT` is not published yet. See ADR 75.
 //!
 //! ```text
 //!            Opened          Closed, or its node has ended          EmitConnectionEvents

@@ -1,4 +1,4 @@
-//! The memory that a partition's state takes, and its ceiling. Since data format 8; see ADR 68.
+//! The memory that a partition's state takes, and its ceiling. See ADR 68.
 //!
 //! `apply` cannot measure memory, because replicas must agree. So each table estimates its size
 //! from its rows. A replica that has loaded the rows must get the same figure as one that has

@@ -1,5 +1,5 @@
 //! A partition's share of the memory for replicated state, and its division between the state and
-//! the index of queued messages. Since data format 8; see ADR 68.
+//! the index of queued messages. See ADR 68.
 
 /// The equal share divided by this is the reserve for light users.
 const RESERVE_DIVISOR: u64 = 20;

@@ -1,4 +1,4 @@
-//! When the partition's messages expire, so that the disks are cleared only if one has. Since data format 5.
+//! When the partition's messages expire, so that the disks are cleared only if one has.
 //!
 //! A message leaves traces in the log's files long after the state has forgotten it, so the times are recorded at its publication.
 

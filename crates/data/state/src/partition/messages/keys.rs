@@ -21,7 +21,7 @@ const GENERATION_MS: u64 = 10 * 60 * 1000;
 const ROW_KEYS: usize = 256;
 /// The encoded size of one key and its position.
 const ENTRY_BYTES: usize = 32;
-/// The generation before the first, which holds the keys from before a [split](crate::partition::Split). Since data format 4.
+/// The generation before the first, which holds the keys from before a [split](crate::partition::Split).
 const INHERITED: u32 = u32::MAX;
 
 #[derive(Debug, Default)]

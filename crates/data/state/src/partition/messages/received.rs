@@ -1,6 +1,6 @@
 //! Inbound QoS 2: the Packet Identifiers of committed messages for which the publisher has not yet sent PUBREL.
 //!
-//! Since data format 2, each is stored with the position of its message, to answer a duplicate. Since format 4, it also has a digest of
+//! Each is stored with the position of its message, to answer a duplicate. It also has a digest of
 //! topic and payload: a client that has lost its state reuses identifiers without releasing them, and its new messages must not be dropped.
 //!
 //! Each layout has its own table. A client's row moves to a newer table when an identifier is stored in that format.

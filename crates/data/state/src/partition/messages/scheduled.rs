@@ -1,5 +1,4 @@
-//! The scheduled messages of a partition's topics. The leader publishes each with a record that also removes it, so exactly once. Since data
-//! format 5.
+//! The scheduled messages of a partition's topics. The leader publishes each with a record that also removes it, so exactly once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};

@@ -17,7 +17,7 @@ pub(crate) struct OutboxSpace {
     bytes: u64,
     bytes_max: u64,
     version: Version,
-    /// The only field that is stored. Since data format 7.
+    /// The only field that is stored.
     users: HeavyUsers,
 }
 

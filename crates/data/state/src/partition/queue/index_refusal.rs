@@ -2,7 +2,7 @@
 //!
 //! The index is built outside `apply`, so the leader decides before it proposes. It cannot drop a
 //! record, because the batch's ordinals must stay, and only `apply` knows whether a message is the
-//! retry of one that is stored. Since data format 8.
+//! retry of one that is stored.
 
 use std::sync::Arc;
 

@@ -34,7 +34,7 @@ impl PartitionState {
     pub(crate) fn digest_of(&self, part: u32, parts: u32) -> u64 {
         let mut sum = 0u64;
         let is_in_part = |checksum| checksum % parts == part;
-        // The rows of a user are in the part of its name, so that few are visited. Release 0.4.0 selects them like all others.
+        // The rows of a user are in the part of its name, so that few are visited. An earlier data format selects them like all others.
         let by_user = self.version >= Version::MEMBERSHIP_PAGES;
         let of_users = self
             .topic_memberships

@@ -22,7 +22,7 @@ struct Cohort {
     floors: Vec<(PartitionId, Position)>,
     /// The sessions attached through this incarnation, in the cohort or not. Derived from the sessions.
     attached: BTreeSet<Attached>,
-    /// When the node last reported, in Unix milliseconds; 0 if that is unknown. Since data format 4.
+    /// When the node last reported, in Unix milliseconds; 0 if that is unknown.
     alive_ms: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The time after a `waiting` event during which its client is not named again. Since data format 4.
+//! The time after a `waiting` event during which its client is not named again.
 //!
 //! A wake-up can fail without a trace: the notification is lost, the login is refused, or the node dies before the attach. So a client that
 //! stays offline is named again for a later message. If that message arrives during the cooldown, the client is named when it ends.

@@ -1,4 +1,4 @@
-//! The options that a subscription had before it was replaced. Since data format 4.
+//! The options that a subscription had before it was replaced.
 //!
 //! A queued message is delivered with the options that applied when it was published. Otherwise, a client that lowers a subscription to QoS
 //! 0 or sets No Local, and then disconnects, would lose the messages that were still queued.

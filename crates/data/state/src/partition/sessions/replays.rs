@@ -1,4 +1,4 @@
-//! The replays of stored sessions. Since data format 4.
+//! The replays of stored sessions.
 
 use super::super::Changed;
 use super::{Sessions, Superseded, key};

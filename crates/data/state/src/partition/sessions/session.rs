@@ -22,14 +22,14 @@ pub(super) struct Session {
     pub(super) expiry_s: u32,
     /// Whether it was created with an expiry above 0. If so, this partition and those of its topics may store state for it.
     pub(super) is_persistent: bool,
-    /// A `waiting` event has named it, and it has neither caught up nor disconnected since. Since data format 2.
+    /// A `waiting` event has named it, and it has neither caught up nor disconnected since.
     pub(super) is_announced: bool,
-    /// No CONNECT was accepted since it was [restored](crate::partition::Restore). Since data format 4.
+    /// No CONNECT was accepted since it was [restored](crate::partition::Restore).
     pub(super) is_restored: bool,
     pub(super) attachment: Option<Box<Attachment>>,
     /// The time at which a detached session expires, in milliseconds of the partition's clock.
     pub(super) ends_at: u64,
-    /// When the client was last seen, in Unix milliseconds; 0 if that is unknown. Since data format 4.
+    /// When the client was last seen, in Unix milliseconds; 0 if that is unknown.
     pub(super) last_seen_ms: u64,
     pub(super) subscriptions: Subscriptions,
     /// The session's own cursors, ordered by partition. While it is in a cohort, the cohort's floors apply where they are higher.
@@ -49,12 +49,12 @@ pub(super) struct Attachment {
     pub(super) will: Option<Will>,
     /// The previous connection's delayed will, which this attach cancelled. It is reinstated if this attachment is never used.
     pub(super) displaced: Option<DelayedWill>,
-    /// The session's expiry before this attachment, restored if the CONNECT is refused. Since data format 4.
+    /// The session's expiry before this attachment, restored if the CONNECT is refused.
     pub(super) previous: Option<Expiry>,
-    /// The revision of the newest change of a topic membership that arrived during this attachment. Since data format 4.
+    /// The revision of the newest change of a topic membership that arrived during this attachment.
     pub(super) membership_revision: Position,
     /// The memory of the subscriptions of the session that this one has replaced. The ceiling allows
-    /// this connection as much. Since data format 8.
+    /// this connection as much.
     pub(super) credit_bytes: u32,
 }
 
@@ -94,7 +94,6 @@ pub(super) struct Rare {
     /// The [loss flag](super::loss_flags), with the first connection that has reported the newest
     /// loss. Since data format 9.
     pub(super) loss: Option<Epoch>,
-    /// Since data format 4.
     pub(super) replays: StoredReplays,
 }
 

@@ -25,7 +25,7 @@ pub struct StoredSession {
     /// The subscriptions, ordered by filter.
     pub subscriptions: Vec<StoredSubscription>,
     /// The options that changed subscriptions had before, oldest first for each filter. Here `since` holds the positions *up to* which they
-    /// applied. Since data format 4.
+    /// applied.
     pub earlier: Vec<StoredSubscription>,
     /// The session's progress, including the floors of its cohort, ordered by partition. A partition without progress is left out.
     pub cursors: Vec<Cursor>,
@@ -37,13 +37,13 @@ pub struct StoredSession {
     /// learned of that. Since data format 9.
     pub has_loss: bool,
     /// The session was [restored](crate::partition::Restore), and may lack its client's latest subscriptions. The next accepted CONNECT resumes it, but
-    /// is answered with Session Present 0. Since data format 4.
+    /// is answered with Session Present 0.
     pub is_restored: bool,
     /// The user who owns the session; `None` if any user may attach to it.
     pub owner: Option<Text>,
-    /// When the client was last known to be connected, in Unix milliseconds. Since data format 4.
+    /// When the client was last known to be connected, in Unix milliseconds.
     pub last_seen_ms: Option<u64>,
-    /// Its `$from/` subscriptions. Since data format 4.
+    /// Its `$from/` subscriptions.
     pub replays: StoredReplays,
 }
 
@@ -62,7 +62,7 @@ pub struct SessionSummary {
     pub subscriptions: usize,
     /// The user who owns the session; `None` if any user may attach to it.
     pub owner: Option<Text>,
-    /// When the client was last known to be connected, in Unix milliseconds. Since data format 4.
+    /// When the client was last known to be connected, in Unix milliseconds.
     pub last_seen_ms: Option<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! Keeps the subscriptions of persistent sessions in step with their user's topic memberships. Since data format 4.
+//! Keeps the subscriptions of persistent sessions in step with their user's topic memberships.
 //!
 //! A session receives every change that commits after its connection has registered it, in order, through the outbox of the user's partition. Its connection
 //! adds the older memberships at CONNECT. Changes that were still in that outbox then are applied on top, and end in the same state.

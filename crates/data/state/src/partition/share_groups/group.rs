@@ -42,9 +42,9 @@ pub struct ShareMember {
     pub(super) at: Option<ShareMemberId>,
     /// Its open messages. Derived from the group's `open`.
     pub(super) has: Batches,
-    /// The Maximum Packet Size of its latest connection, once that has declined a message. Since data format 4.
+    /// The Maximum Packet Size of its latest connection, once that has declined a message.
     pub(super) packet_bytes_max: Option<u32>,
-    /// Whether its latest connection is stalled. Since data format 4.
+    /// Whether its latest connection is stalled.
     pub(super) is_paused: bool,
 }
 

@@ -1,4 +1,4 @@
-//! The connections that were taken over and have not detached yet. Since data format 5.
+//! The connections that were taken over and have not detached yet.
 //!
 //! The node that takes over may fail before it has closed or fenced the previous connection. That connection can still publish, so every
 //! later attach of its client must learn of it. Each attachment ends with a detach or with its node's incarnation, which bounds the table.

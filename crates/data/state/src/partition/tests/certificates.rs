@@ -1,4 +1,4 @@
-//! The records of clients with certificates, which need data format 8.
+//! The records of clients with certificates.
 
 use magpie_access::KeyHash;
 

@@ -1,4 +1,4 @@
-//! Idempotency keys, and the original's position in the answer to a duplicate. Both came with data format 2.
+//! Idempotency keys, and the original's position in the answer to a duplicate.
 
 use super::*;
 use crate::{PublishKey, Version};

@@ -1,4 +1,4 @@
-//! Enters the memberships and sessions that are older than the [directory](super::directory). Since data format 6.
+//! Enters the memberships and sessions that are older than the [directory](super::directory).
 //!
 //! The leader lists them, and proposes a few at a time. A step is idempotent, so the next leader starts over.
 

@@ -1,5 +1,5 @@
 //! Clears a chat for one user. Connections cache the position, so it is confirmed like a change of
-//! the membership. Stored sessions do not need it. Since data format 7.
+//! the membership. Stored sessions do not need it.
 
 use magpie_codec::Text;
 

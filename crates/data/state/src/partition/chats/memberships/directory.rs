@@ -1,5 +1,5 @@
 //! Keeps the two sets that spare a change or a list the other partitions: [where a chat has members](super::member_partitions), and [where a
-//! user has persistent sessions](super::session_partitions). Since data format 6; ADR 45 has the reasons.
+//! user has persistent sessions](super::session_partitions). ADR 45 has the reasons.
 //!
 //! A filter with a wildcard is entered in every partition.
 //!

@@ -1,5 +1,5 @@
 //! The chats that await the notice of a user's erasure. The memberships end before the erasure, and a request that is repeated after a failure
-//! must still find them. Since data format 6.
+//! must still find them.
 
 use std::collections::BTreeSet;
 

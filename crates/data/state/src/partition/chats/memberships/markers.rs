@@ -1,4 +1,4 @@
-//! Read markers and mutes. They change no subscription, so they go to no other partition and need no confirmation. Since data format 5.
+//! Read markers and mutes. They change no subscription, so they go to no other partition and need no confirmation.
 
 use magpie_codec::TopicFilter;
 

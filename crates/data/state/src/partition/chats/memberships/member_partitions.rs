@@ -1,4 +1,4 @@
-//! For each chat of this partition, the partitions that have members of it. The set may be too large, but never too small. Since data format 6.
+//! For each chat of this partition, the partitions that have members of it. The set may be too large, but never too small.
 //!
 //! A chat is known by its [hash](FilterHash) alone. The entries are sorted and cut into pages. An import adds to all pages between two
 //! checkpoints, so a page keeps its recent entries in a small second row, and its large row is rarely written.

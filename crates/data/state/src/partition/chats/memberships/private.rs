@@ -1,5 +1,5 @@
 //! The text that a user keeps on a membership. Like a marker, it goes to no other partition and
-//! needs no confirmation, so it delays no request of the backend. Since data format 8.
+//! needs no confirmation, so it delays no request of the backend.
 
 use super::{MembershipHandler, Rejection};
 use crate::partition::limits::memory::Headroom;

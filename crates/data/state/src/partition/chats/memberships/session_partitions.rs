@@ -1,5 +1,4 @@
 //! For each user of this partition, the partitions that have persistent sessions of the user. The set may be too large, but never too small.
-//! Since data format 6.
 //!
 //! A user is known by a [digest](UserDigest), so an entry that is left over keeps no name after an erasure.
 

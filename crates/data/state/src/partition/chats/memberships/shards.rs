@@ -1,5 +1,5 @@
 //! The two large tables, which checkpoints keep in files: the pages of users, and the partitions of
-//! members. Since data format 7.
+//! members.
 
 use super::TopicMemberships;
 use super::users::User;

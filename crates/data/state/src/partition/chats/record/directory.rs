@@ -1,5 +1,4 @@
-//! The records that tell a chat's partition where it has members, and a user's partition where the user has persistent sessions. Since data
-//! format 6.
+//! The records that tell a chat's partition where it has members, and a user's partition where the user has persistent sessions.
 
 use sha2::{Digest as _, Sha256};
 

@@ -1,4 +1,4 @@
-//! A change of a membership with its condition and its data. Since data format 8.
+//! A change of a membership with its condition and its data.
 
 use super::{MembershipChange, MembershipOptions, TextChange};
 use crate::wire::layout;

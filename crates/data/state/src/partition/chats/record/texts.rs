@@ -1,4 +1,4 @@
-//! The two opaque texts of a membership. Since data format 8.
+//! The two opaque texts of a membership.
 
 use std::fmt;
 
