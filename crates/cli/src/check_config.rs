@@ -21,8 +21,7 @@ impl CheckConfigArgs {
         let layers = self.config.layers();
         Ok(match NodeConfig::check(&layers) {
             Ok(config) => {
-                let warnings = config.outdated.iter().chain(&config.warnings);
-                for warning in warnings.chain(&config.adjusted) {
+                for warning in config.warnings.iter().chain(&config.adjusted) {
                     eprintln!("warning: {warning}");
                 }
                 for change in &config.changed_defaults {

@@ -6,7 +6,6 @@
 mod allocator;
 mod fail_stop;
 mod file_limit;
-mod log_targets;
 mod logging;
 mod memory_limit;
 pub(crate) mod reload_socket;
@@ -58,7 +57,7 @@ impl StartArgs {
         let mut config = NodeConfig::load(&self.config.layers())?;
         config.cluster.build = String::from(env!("MAGPIE_COMMIT"));
         let (log, log_filter) = logging::install(config.log_format, &config.log_level)?;
-        for warning in config.outdated.iter().chain(&config.adjusted) {
+        for warning in &config.adjusted {
             warn!("{warning}");
         }
         memory_limit::apply(&mut config, self.nodes_on_machine);

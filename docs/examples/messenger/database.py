@@ -47,10 +47,6 @@ CREATE TABLE IF NOT EXISTS sent (
 );
 CREATE INDEX IF NOT EXISTS sent_of_sender ON sent (sender);
 CREATE TABLE IF NOT EXISTS withdrawn (message TEXT PRIMARY KEY, time REAL NOT NULL);
-
--- The example of release 0.6.0 had these tables.
-DROP TABLE IF EXISTS phones;
-DROP TABLE IF EXISTS invitations;
 """
 
 

@@ -69,8 +69,22 @@ impl LogFilter {
 }
 
 fn filter_of(level: &str) -> anyhow::Result<EnvFilter> {
-    let level = super::log_targets::follow_moves(level);
+    let level = with_cluster_parts(level);
     EnvFilter::try_new(format!("{QUIET},{level}")).context("log_level")
+}
+
+/// Extends a filter, so that a directive for `magpie_cluster` also covers Raft and the calls between
+/// nodes. Of two directives for one target the later wins, so the operator's own come last.
+fn with_cluster_parts(filter: &str) -> String {
+    let mut extended = String::new();
+    for directive in filter.split(',') {
+        if let Some(rest) = directive.strip_prefix("magpie_cluster")
+            && (rest.is_empty() || rest.starts_with(['=', '[']))
+        {
+            extended.extend(["magpie_raft", rest, ",magpie_rpc", rest, ","]);
+        }
+    }
+    extended + filter
 }
 
 /// Colours are used on a terminal, unless `NO_COLOR` is set. `magpie dev` forces them for its children if it runs on a terminal itself.
@@ -78,4 +92,29 @@ fn is_coloured() -> bool {
     let is_set =
         |name| std::env::var_os(name).is_some_and(|value| !value.is_empty() && value != "0");
     !is_set("NO_COLOR") && (is_set("CLICOLOR_FORCE") || std::io::stderr().is_terminal())
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::Level;
+    use tracing_subscriber::filter::Targets;
+
+    use super::*;
+
+    #[test]
+    fn the_level_of_the_cluster_covers_its_parts() {
+        for (filter, target, is_covered) in [
+            ("info,magpie_cluster=debug", "magpie_raft::group", true),
+            ("info,magpie_cluster=debug", "magpie_rpc::guard", true),
+            ("info,magpie_cluster=debug", "magpie_broker", false),
+            ("magpie_cluster", "magpie_raft::group", true),
+            ("debug,magpie_cluster=warn", "magpie_raft::group", false),
+            ("magpie_cluster::sinks=debug", "magpie_raft", false),
+            ("magpie_rpc=warn,magpie_cluster=debug", "magpie_rpc", false),
+        ] {
+            let targets: Targets = with_cluster_parts(filter).parse().expect("a valid filter");
+            let found = targets.would_enable(target, &Level::DEBUG);
+            assert_eq!(found, is_covered, "{filter} and {target}");
+        }
+    }
 }

@@ -38,7 +38,6 @@ pub struct FirstSubscription {
 enum Named {
     Filter(String),
     WithQoS {
-        #[serde(alias = "topic")]
         filter: String,
         #[serde(default = "at_least_once")]
         qos: u8,
@@ -171,12 +170,13 @@ mod tests {
 
     #[test]
     fn a_filter_may_stand_alone() {
-        let named = json!(["chat/g/1", {"filter": "a/+", "qos": 2}, {"topic": "b"}]);
+        let named = json!(["chat/g/1", {"filter": "a/+", "qos": 2}, {"filter": "b"}]);
         let all = [("chat/g/1", 1), ("a/+", 2), ("b", 1)];
         let all = all.map(|(filter, qos)| (filter.to_owned(), qos));
         assert_eq!(read(&named), (all.to_vec(), false));
         assert_eq!(Extras::read(None, None, &user("ann")), Extras::default());
         assert_eq!(read(&Value::Null), (Vec::new(), false));
+        assert_eq!(read(&json!([{"topic": "b"}])), (Vec::new(), true));
     }
 
     #[test]

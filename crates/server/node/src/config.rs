@@ -19,7 +19,6 @@ mod memory_max;
 mod node_config;
 mod problem;
 mod reference;
-mod retired;
 pub(crate) mod risk;
 pub(crate) mod rotation;
 mod secrets;

@@ -10,7 +10,7 @@ use super::{Settings, keys};
 #[derive(Default)]
 pub(super) struct AddressClashes {
     pub(super) errors: Vec<Problem>,
-    /// Some systems let listeners overlap, and earlier releases allowed that at the top level.
+    /// Some systems let listeners overlap, so at the top level that is only a warning.
     pub(super) warnings: Vec<Problem>,
 }
 

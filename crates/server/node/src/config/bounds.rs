@@ -10,8 +10,6 @@ use super::keys::Key;
 
 /// No clock overflows if this is added to it, even several times.
 const DURATION_MAX: Duration = Duration::from_secs(1000 * 366 * 86_400);
-/// Earlier releases took any duration from a file, and worked with those up to this one.
-const TOLERATED_MAX: Duration = Duration::from_millis(i64::MAX.unsigned_abs());
 /// Every change of a cluster-wide setting commits all values.
 const VALUE_BYTES_MAX: usize = 64 << 10;
 const TOO_LONG: &str = "must be at most 1000years";
@@ -48,13 +46,7 @@ pub(super) fn check(key: Key, value: &Value) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether a value is too long, but may be in the file of a node that works.
-pub(super) fn is_tolerated(key: Key, value: &Value) -> bool {
-    let longest = longest(key, value);
-    DURATION_MAX < longest && longest <= TOLERATED_MAX
-}
-
-/// Lowers the durations that are too long. They mean "never", so a default could delete data.
+/// Lowers the stored durations that are too long. They mean "never", so a default could delete data.
 pub(super) fn lowered(key: Key, mut value: Value) -> Value {
     for it in durations(key, &mut value) {
         if duration(it) > Some(DURATION_MAX) {

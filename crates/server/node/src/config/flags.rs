@@ -54,7 +54,6 @@ impl Args for ConfigArgs {
         command
             .arg(file)
             .args(keys::known().filter_map(flag))
-            .args(keys::renamed_flags().filter_map(renamed_flag))
             .after_help("Every flag is also a key of the configuration file and an environment variable: --mqtt-listen is mqtt_listen and\n\
                          MAGPIE_MQTT_LISTEN. docs/reference/configuration.md describes all settings, including those without a flag.")
     }
@@ -66,10 +65,7 @@ impl Args for ConfigArgs {
 
 impl FromArgMatches for ConfigArgs {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let top = keys::known().filter(|key| key.flag().is_some());
-        let names = top.map(|key| key.name);
-        let names = keys::renamed_flags().map(|(old, _)| old).chain(names);
-        let set = names.filter_map(|name| {
+        let set = keys::top_keys().filter_map(|name| {
             let text = matches.get_one::<String>(name)?;
             Some((name.to_owned(), text.clone()))
         });
@@ -107,12 +103,6 @@ fn flag(key: Key) -> Option<Arg> {
     })
 }
 
-/// The same flag under its old name, which `--help` does not show.
-fn renamed_flag((old, key): (&'static str, Key)) -> Option<Arg> {
-    let name = old.replace('_', "-");
-    Some(flag(key)?.id(old).long(name).hide(true))
-}
-
 /// Whether a key is a Boolean. `allow_anonymous` has no default value that would show its type.
 fn is_switch(key: Key, default: Option<&Value>) -> bool {
     matches!(default, Some(Value::Bool(_))) || key.name == "allow_anonymous"
@@ -147,20 +137,4 @@ fn first_sentence(documentation: &str) -> &str {
         .filter_map(|stop| documentation.find(stop))
         .min();
     documentation[..end.unwrap_or(documentation.len())].trim_end_matches('.')
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_old_name_of_a_flag_works_but_is_hidden() {
-        let mut command = ConfigArgs::augment_args(Command::new("start"));
-        assert!(!command.render_long_help().to_string().contains("--copies"));
-        let matches = command.get_matches_from(["start", "--copies", "2", "--partitions", "4"]);
-        let set = ConfigArgs::from_arg_matches(&matches).map(|args| args.set);
-        let expected = [("copies", "2"), ("partitions", "4")];
-        let expected = expected.map(|(key, text)| (key.to_owned(), text.to_owned()));
-        assert_eq!(set.ok().as_deref(), Some(expected.as_slice()));
-    }
 }

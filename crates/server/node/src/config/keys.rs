@@ -12,16 +12,6 @@ const KEYS: &[Key] = include!(concat!(env!("OUT_DIR"), "/keys.rs"));
 /// The section of the keys that each named listener has. Only the path of a setting has the listener's real name.
 pub(super) const LISTENER: &str = "listeners.NAME";
 
-/// Renamed keys: old path, new path. The old name keeps working, with a warning that gives the new one. No release has renamed a key, so tests rename
-/// two.
-const RENAMED: &[(&str, &str)] = match cfg!(test) {
-    true => &[
-        ("copies", "replication_factor"),
-        ("session.window", "session.receive_maximum"),
-    ],
-    false => &[],
-};
-
 /// One setting.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Key {
@@ -83,18 +73,6 @@ pub(crate) fn find(path: &str) -> Option<Key> {
 /// The path of a key in the cluster's validation, which leaves out the section `cluster`.
 pub(crate) fn of_cluster(key: &str) -> String {
     find(&format!("cluster.{key}")).map_or_else(|| key.to_owned(), |it| it.path())
-}
-
-/// The key that had this path in an older release.
-pub(crate) fn find_renamed(path: &str) -> Option<Key> {
-    let (_, new) = RENAMED.iter().find(|(old, _)| *old == path)?;
-    find(new)
-}
-
-/// The old names of renamed keys that are also flags, each with its key.
-pub(crate) fn renamed_flags() -> impl Iterator<Item = (&'static str, Key)> {
-    let flags = RENAMED.iter().filter(|(old, _)| !old.contains('.'));
-    flags.filter_map(|(old, new)| Some((*old, find(new)?)))
 }
 
 /// The known key that a mistyped one most likely meant.
@@ -206,13 +184,6 @@ mod tests {
         }
         let known: BTreeSet<_> = known().map(|key| key.path()).collect();
         assert_eq!(known, fields);
-    }
-
-    #[test]
-    fn the_old_name_of_a_key_is_free_and_the_new_one_exists() {
-        for (old, new) in RENAMED {
-            assert!(find(old).is_none() && find(new).is_some(), "{old}: {new}");
-        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use magpie_config::confusable;
 use super::entry::Entry;
 use super::keys::{self, Key};
 use super::problem::{Origin, Problem};
-use super::{Settings, bounds, retired, toml_file};
+use super::{Settings, bounds, toml_file};
 
 /// Variables with our prefix that are not keys, and are read elsewhere.
 const OTHER_VARIABLES: [&str; 5] = [
@@ -44,8 +44,6 @@ pub(crate) struct Merged {
     figment: Figment,
     /// The keys that were set, lowest layer first.
     entries: Vec<(String, Origin)>,
-    /// A warning for each renamed or retired key that was set, and for each value that was lowered.
-    pub(crate) outdated: Vec<Problem>,
 }
 
 /// Merges the layers. Also returns every unknown key and malformed value with its origin; the settings leave these out.
@@ -67,24 +65,8 @@ pub(crate) fn merge(layers: &Layers) -> (Merged, Vec<Problem>) {
     let defaults = Figment::from(Serialized::defaults(Settings::default()));
     let mut figment = defaults.clone();
     let mut accepted = Vec::new();
-    let mut outdated = Vec::new();
-    for mut entry in entries {
-        if let Some(instead) = retired::replacement(&entry.key) {
-            outdated.push(Problem {
-                origin: entry.origin,
-                key: entry.key,
-                what: format!("has no effect any more, leave it out: {instead}"),
-            });
-            continue;
-        }
-        if let Some(key) = keys::find_renamed(&entry.key) {
-            outdated.push(Problem {
-                origin: entry.origin.clone(),
-                key: std::mem::replace(&mut entry.key, key.path()),
-                what: format!("this key was renamed; use {}", key.path()),
-            });
-        }
-        match value_of_layer(&defaults, &entry, &mut outdated) {
+    for entry in entries {
+        match value_of_layer(&defaults, &entry) {
             Ok(value) => {
                 figment = figment.merge(Serialized::default(&entry.key, value));
                 accepted.push((entry.key, entry.origin));
@@ -104,7 +86,6 @@ pub(crate) fn merge(layers: &Layers) -> (Merged, Vec<Problem>) {
             settings,
             figment,
             entries: accepted,
-            outdated,
         },
         problems,
     )
@@ -152,25 +133,13 @@ impl Merged {
     }
 }
 
-/// The checked value of an entry. A duration that only earlier releases accepted is lowered.
-fn value_of_layer(
-    defaults: &Figment,
-    entry: &Entry,
-    outdated: &mut Vec<Problem>,
-) -> Result<serde_json::Value, String> {
+/// The checked value of an entry.
+fn value_of_layer(defaults: &Figment, entry: &Entry) -> Result<serde_json::Value, String> {
     let key = keys::find(&entry.key).ok_or_else(|| explain_unknown(entry))?;
     if let Some((name, _)) = keys::split_listener(&entry.key) {
         NamedListener::check_name(name)?;
     }
-    let mut value = typed_value(defaults, key, entry)?;
-    if bounds::is_tolerated(key, &value) {
-        value = bounds::lowered(key, value);
-        outdated.push(Problem {
-            origin: entry.origin.clone(),
-            key: entry.key.clone(),
-            what: "is too long, and is lowered; write at most 1000years".to_owned(),
-        });
-    }
+    let value = typed_value(defaults, key, entry)?;
     bounds::check(key, &value)?;
     Ok(value)
 }

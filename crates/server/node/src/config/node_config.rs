@@ -47,8 +47,6 @@ pub struct NodeConfig {
     pub log_level: String,
     /// Problems that do not prevent a start, for `magpie check-config`. A running node logs them itself.
     pub warnings: Vec<Problem>,
-    /// Warnings about keys and values of older releases that are renamed, retired or lowered. The caller logs them.
-    pub outdated: Vec<Problem>,
     /// The defaults that this release has changed, as far as they affect this configuration.
     pub changed_defaults: Vec<Problem>,
     /// Warnings about durations that were too short and have been raised. The caller logs them.
@@ -151,7 +149,6 @@ impl NodeConfig {
                 .collect();
             config.http.shared_settings = comparison::shared(&merged, &config);
             config.changed_defaults = super::changed_defaults::affecting(&merged);
-            config.outdated = merged.outdated;
             Ok(config)
         } else {
             Err(Problems(problems))
@@ -244,7 +241,6 @@ impl NodeConfig {
             log_format: settings.log_format,
             log_level: log_level::filter(&settings.log_level).unwrap_or_default(),
             warnings: Vec::new(),
-            outdated: Vec::new(),
             changed_defaults: Vec::new(),
             adjusted: Vec::new(),
             start_values: Arc::new(start_values),

@@ -7,8 +7,8 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::entry::Entry;
+use super::keys;
 use super::problem::{Origin, Problem};
-use super::{keys, retired};
 
 /// Reads the keys of a file in their order. If it has syntax errors, they go to `problems` with their lines, and no key is returned.
 pub(crate) fn read(path: &Path, problems: &mut Vec<Problem>) -> Vec<Entry> {
@@ -131,10 +131,7 @@ fn is_section(path: &str) -> bool {
     let is_listener = path
         .strip_prefix("listeners.")
         .is_some_and(|name| !name.contains('.'));
-    path == "listeners"
-        || is_listener
-        || keys::known().any(|key| key.section == path)
-        || retired::has_section(path)
+    path == "listeners" || is_listener || keys::known().any(|key| key.section == path)
 }
 
 /// `None` for a number that no setting can hold.

@@ -42,7 +42,7 @@ fn extremes(key: Key) -> Vec<String> {
 
 #[test]
 fn all_sources_have_the_same_bounds() {
-    let (mut accepted, mut lowered) = (0, 0);
+    let mut accepted = 0;
     for key in keys::known() {
         for text in extremes(key) {
             let name = key.path();
@@ -52,17 +52,11 @@ fn all_sources_have_the_same_bounds() {
                 continue;
             };
             accepted += 1;
-            lowered += config.outdated.len();
-            let is_too_long = text.contains("9999years");
-            assert_eq!(!config.outdated.is_empty(), is_too_long, "{case}");
+            assert!(!text.contains("9999years"), "{case}");
             assert!(!text.contains("500000000000years"), "{case}");
             if key.is_cluster_wide() {
                 let vote = &config.start_values.votes[&name];
-                assert_eq!(
-                    requested.ok().as_ref(),
-                    (!is_too_long).then_some(vote),
-                    "{case}"
-                );
+                assert_eq!(requested.as_ref(), Ok(vote), "{case}");
                 assert_eq!(
                     cluster_wide::parse(&name, vote).as_ref(),
                     Ok(vote),
@@ -72,7 +66,7 @@ fn all_sources_have_the_same_bounds() {
             }
         }
     }
-    assert!(accepted > 200 && lowered > 10, "{accepted}, {lowered}");
+    assert!(accepted > 200, "{accepted}");
 }
 
 #[test]

@@ -252,48 +252,16 @@ fn a_confusable_character_is_named() {
 }
 
 #[test]
-fn a_retired_key_has_no_effect_and_warns() {
-    let (_directory, layers) = layers(
-        "[mailbox]\nmessages_max = 5\nbytes_max = \"1MiB\"\n[http]\nmax_body = \"1KiB\"\n[connection]\nclose_timeout = \"1s\"",
-        &[("MAGPIE_SESSION__AHEAD_MAX", "?")],
+fn a_field_that_is_no_setting_is_an_unknown_key() {
+    check(
+        "[auth]\npassword_queue = 5\n[connection]\nclose_timeout = \"1s\"",
+        &[("MAGPIE_HTTP__REQUEST_TIMEOUT", "1s")],
         &[],
-    );
-    let (merged, problems) = merge(&layers);
-    assert!(problems.is_empty(), "{problems:?}");
-    let (set, default) = (&merged.settings, Settings::default());
-    assert_eq!(set.mailbox.bytes_max.as_u64(), 1 << 20);
-    assert_eq!(set.mailbox.messages_max, default.mailbox.messages_max);
-    assert_eq!((&set.http, &set.session), (&default.http, &default.session));
-    let warnings: Vec<_> = merged.outdated.iter().map(ToString::to_string).collect();
-    assert_eq!(warnings.len(), 4, "{warnings:?}");
-    assert!(warnings[0].contains("magpie.toml:2: mailbox.messages_max: has no effect any more"));
-    assert!(warnings[0].contains("mailbox.bytes_max"), "{warnings:?}");
-}
-
-#[test]
-fn an_old_name_of_a_key_works_and_warns() {
-    let (_directory, layers) = layers(
-        "copies = 1\n[session]\nwindow = 7",
-        &[("MAGPIE_SESSION__WINDOW", "8")],
-        &[("copies", "2")],
-    );
-    let (merged, problems) = merge(&layers);
-    assert!(problems.is_empty(), "{problems:?}");
-    assert_eq!(merged.settings.replication_factor, 2);
-    assert_eq!(merged.settings.session.receive_maximum, 8);
-    let warnings: Vec<_> = merged.outdated.iter().map(ToString::to_string).collect();
-    assert_eq!(warnings.len(), 4, "{warnings:?}");
-    assert!(
-        warnings[0]
-            .ends_with("magpie.toml:1: copies: this key was renamed; use replication_factor")
-    );
-    assert_eq!(
-        warnings[2],
-        "MAGPIE_SESSION__WINDOW: this key was renamed; use session.receive_maximum"
-    );
-    assert_eq!(
-        warnings[3],
-        "--copies: this key was renamed; use replication_factor"
+        &[
+            "magpie.toml:2: auth.password_queue: there is no such key",
+            "magpie.toml:3: connection: there is no such key",
+            "MAGPIE_HTTP__REQUEST_TIMEOUT: there is no such key",
+        ],
     );
 }
 
