@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-/// The path of the binary: the one that Cargo built, or the release that `tests/surface/add` names.
+/// The path of the binary: the one that Cargo built, or the release that `tests/surface/record` names.
 fn binary() -> String {
     let path = std::env::var("SURFACE_OF").or_else(|_| std::env::var("CARGO_BIN_EXE_magpie"));
     path.expect("Cargo runs a test of `cli`")

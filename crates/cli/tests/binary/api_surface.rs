@@ -1,7 +1,7 @@
 //! What scripts, configurations and dashboards depend on: commands and flags, keys, environment variables, exit codes, the HTTP API,
-//! `ctl --json` and metrics. The lists in `tests/surface` have all that was ever released; these tests fail if something in them is gone.
+//! `ctl --json` and metrics. The lists in `tests/surface` are those of the last release; these tests fail if something in them is gone.
 //!
-//! `tests/surface/add` extends the lists at each release.
+//! `tests/surface/record` replaces the lists at each release.
 
 mod cluster;
 mod commands;

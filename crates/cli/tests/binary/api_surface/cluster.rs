@@ -269,7 +269,7 @@ fn collect_metric(line: &str, found: &mut BTreeSet<String>) {
     }
 }
 
-/// All texts `"magpie_..._total"`.
+/// All string literals that begin with `magpie_` and end with `_total`.
 fn counters_in_sources() -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let mut directories = vec![root().join("crates")];

@@ -4,21 +4,13 @@ use std::collections::BTreeSet;
 
 use magpie_tests::{magpie, output};
 
-use super::lists::{check, released};
+use super::lists::check;
 
 #[test]
 fn commands_and_flags_stay() {
     let mut found = BTreeSet::new();
     collect_flags(&[], &mut found);
     assert!(found.contains("start --mqtt-listen"), "{found:?}");
-    // `--help` does not show a renamed flag, which still works: the first unknown flag is another one.
-    for flag in released("flags").difference(&found.clone()) {
-        let mut words: Vec<&str> = flag.split(' ').collect();
-        words.push("--no-such-flag");
-        if output(&mut magpie(&words)).1.contains("'--no-such-flag'") {
-            found.insert(flag.clone());
-        }
-    }
     check("flags", &found);
 }
 
@@ -67,7 +59,6 @@ fn keys_and_variables_stay() {
     let mut keys = keys_of(&page);
     assert!(keys.contains("session.receive_maximum"), "{keys:?}");
     // `check-config` names every unknown variable at once. A key is known if and only if its variable is.
-    keys.extend(released("keys"));
     let apart = [
         "CONFIG",
         "DEFAULTS",

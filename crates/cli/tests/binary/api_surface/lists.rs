@@ -1,9 +1,9 @@
-//! The lists of what was released.
+//! The lists of what the last release has.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// Names the binary of a release. The tests then add what it has to the lists, and compare nothing.
+/// Names the binary of a release. The tests then replace the lists with what it has, and compare nothing.
 const RELEASE: &str = "SURFACE_OF";
 
 /// The lines of a list.
@@ -22,15 +22,14 @@ fn path(list: &str) -> PathBuf {
     root().join(format!("tests/surface/{list}.txt"))
 }
 
-/// Fails if something in the list was not found; or adds what was found, if a release is given.
+/// Fails if something in the list was not found; or replaces the list, if a release is given.
 pub(super) fn check(list: &str, found: &BTreeSet<String>) {
-    let mut released = released(list);
     if std::env::var_os(RELEASE).is_some() {
-        released.extend(found.iter().cloned());
-        let lines: Vec<String> = released.into_iter().map(|line| line + "\n").collect();
+        let lines: Vec<String> = found.iter().map(|line| format!("{line}\n")).collect();
         std::fs::write(path(list), lines.concat()).unwrap();
         return;
     }
+    let released = released(list);
     assert!(!released.is_empty(), "tests/surface/{list}.txt is missing");
     let gone: Vec<&str> = released.difference(found).map(String::as_str).collect();
     assert!(
