@@ -52,7 +52,8 @@ mod tests {
             text(&serde_json::from_value(list).expect("a valid response"))
         };
         assert_eq!(shown(json!([]), json!([])), "no alarms\n");
-        let alarms = json!([{ "severity": "warning", "node": null, "text": "a\nb" }]);
+        let alarms =
+            json!([{ "severity": "warning", "kind": "disk_full", "node": null, "text": "a\nb" }]);
         let missing = json!([{ "node": "node2", "error": "did not respond" }]);
         assert_eq!(shown(alarms, json!([])), "warning   cluster: a\\u000ab\n");
         assert_eq!(

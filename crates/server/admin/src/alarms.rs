@@ -21,7 +21,6 @@ mod kind;
 mod limits;
 mod memory;
 mod nodes;
-mod received;
 mod resources;
 mod settings;
 mod sinks;
@@ -65,7 +64,7 @@ pub enum Severity {
 }
 
 /// One thing that is wrong.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Alarm {
     /// How urgent it is.
@@ -350,7 +349,6 @@ mod tests {
     };
     use magpie_state::control::Slowness;
 
-    use super::received::tests::assert_recognized;
     use super::*;
     use crate::peer_query::Gathered;
 
@@ -434,7 +432,6 @@ mod tests {
                 && alarm.node.as_deref().unwrap_or_default() == *node
                 && alarm.text.contains(text);
             assert!(is_it, "{alarm:?} is not {node:?} {text:?}");
-            assert_recognized(alarm);
         }
     }
 
@@ -450,7 +447,6 @@ mod tests {
         let report = |status: &Status, readiness: Readiness| {
             let counts = Counts::default();
             let alarms = of_node(status, &readiness, false, &Watched::default(), &counts, 0);
-            alarms.iter().for_each(assert_recognized);
             (status.node_name.clone(), Ok(alarms))
         };
         let mut sick = status();
@@ -497,7 +493,6 @@ mod tests {
             status.members[1].name = to.into();
             status.members[1].relay = Some("node5".into());
             let mut alarms = Vec::from_iter(nodes::of_relays(&status));
-            assert_recognized(&alarms[0]);
             alarms[0].text = "has a text of a later release".into();
             (status.node_name, Ok(alarms))
         };

@@ -79,11 +79,27 @@ pub(crate) enum Kind {
     SlowClientsDisconnected,
     SplitCluster,
     UnderReplicated,
-    Unknown,
     WrongClock,
     ZoneCritical,
     ZoneMissing,
     /// A kind of a newer release, which is passed on unchanged.
     #[serde(untagged)]
     Newer(String),
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_kind_of_a_later_release_is_passed_on() {
+        let newer = Kind::Newer("of_a_later_release".into());
+        for (name, kind) in [("disk_full", Kind::DiskFull), ("of_a_later_release", newer)] {
+            let received: Kind = serde_json::from_value(json!(name)).expect("a valid kind");
+            assert_eq!(received, kind);
+            assert_eq!(json!(received), name);
+        }
+    }
 }

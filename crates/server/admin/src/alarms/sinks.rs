@@ -120,7 +120,6 @@ mod tests {
     use magpie_state::{SinkDestination, SinkStart};
 
     use super::*;
-    use crate::alarms::received::tests::assert_recognized;
 
     const NOW_MS: u64 = 1_800_000_000_000;
 
@@ -156,7 +155,6 @@ mod tests {
         };
         change(&mut status);
         let alarms = of_sink(&status.sink, Some(&status), NOW_MS);
-        alarms.iter().for_each(assert_recognized);
         alarms.into_iter().map(|it| it.text).collect()
     }
 
