@@ -122,9 +122,6 @@ impl AclArgs {
                 care,
                 ..
             } => {
-                if who.user_prefix.is_some() || who.client_prefix.is_some() {
-                    capacity::check_prefixes(node)?;
-                }
                 let rule = NewRule {
                     effect: effect.clone(),
                     action: action.clone(),

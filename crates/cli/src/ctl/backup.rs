@@ -167,9 +167,9 @@ impl Job<'_> {
         let base = match args.incremental {
             true if let Some(why) = broken => Some(Err(why.to_string())),
             true => {
-                let last = self.node.last_backup().read_if_supported()?;
+                let last = self.node.last_backup().read()?;
                 let wanted = Wanted {
-                    cluster: last.and_then(|it| ClusterId::parse(&it.cluster_id)),
+                    cluster: ClusterId::parse(&last.cluster_id),
                     now,
                     full_every: args.full_every,
                     recipients: &recipients,
@@ -222,8 +222,7 @@ impl Job<'_> {
                 }
                 check_base(location, header, manifest)
             },
-        )
-        .map_err(explain_older)?;
+        )?;
         let part_bytes = parts.map(Parts::keep).unwrap_or_default();
         let (name, continued) = (
             name(stored.header.base.is_some()),
@@ -344,17 +343,6 @@ fn is_collision(error: &anyhow::Error) -> bool {
         .is_some_and(|it| it.kind() == io::ErrorKind::AlreadyExists)
 }
 
-/// A node of 0.4.0 rejects the field as unknown.
-fn explain_older(error: anyhow::Error) -> anyhow::Error {
-    let text = format!("{error:#}");
-    match text.contains("unknown field") && text.contains("per_partition") {
-        true => anyhow!(
-            "the node runs an older release, which does not know --per-partition; upgrade the cluster"
-        ),
-        false => error,
-    }
-}
-
 /// Runs just before a backup is stored, which may be hours after its base was chosen.
 fn check_base(location: &Location, header: &Header, manifest: &Manifest) -> anyhow::Result<()> {
     let Some(base) = &header.base else {
@@ -380,8 +368,6 @@ fn parse_keep(text: &str) -> Result<NonZeroUsize, &'static str> {
 fn why_refused(base: &Sidecar, stored: &Stored) -> &'static str {
     if base.cluster_id != stored.header.cluster.to_string() {
         "the newest one is of another cluster, or from before a restore"
-    } else if stored.header.data_format < magpie_state::Version::INCREMENTAL_BACKUPS {
-        "incremental backups need data format 5: run `magpie ctl upgrade` once all nodes have this release"
     } else {
         "the record of erasures does not reach back to the last one. If this repeats, raise cluster.erasure_record_bytes or cluster.erasure_record_age"
     }
@@ -404,7 +390,7 @@ mod tests {
             part: None,
             is_import: false,
             release: String::new(),
-            data_format: magpie_state::Version::INCREMENTAL_BACKUPS,
+            data_format: magpie_state::Version::NEWEST,
             cluster: ClusterId(1),
             partitions: 0,
             started_ms: 0,

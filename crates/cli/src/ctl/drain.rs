@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::paged::warn_missing;
 use super::preview::{Care, Preview};
-use super::target::{Target, ignores_names};
+use super::target::Target;
 
 /// The flags of a drain.
 #[derive(Args, Debug)]
@@ -63,8 +63,6 @@ impl DrainArgs {
         let effect = node.preview_drain(&named(id)).read();
         let refusal = effect.as_ref().ok().and_then(|it| it.refusal.clone());
         let refusal = refusal.filter(|_| !self.force);
-        // A node of an older release has no preview, refuses no drain, and rejects the parameters.
-        let has_preview = !ignores_names(&before);
         // The operator is not asked about a drain that is refused. A dry run shows the effect, and then fails as the real run would.
         let is_confirmed = (refusal.is_none() || self.care.dry_run)
             && self
@@ -77,13 +75,13 @@ impl DrainArgs {
             return Ok(());
         }
         let options = DrainOptions {
-            node: has_preview.then(|| id.to_owned()),
-            force: has_preview && self.force,
+            node: Some(id.to_owned()),
+            force: self.force,
         };
         node.drain(&options).send()?;
         let progress = || {
             let status = node.status(&Targets::default()).read()?;
-            if has_preview && status.node_id != id {
+            if status.node_id != id {
                 return node.preview_drain(&named(id)).read_as();
             }
             Ok(Progress {
@@ -119,10 +117,6 @@ impl DrainArgs {
 impl UndrainArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         let before = node.status(&Targets::default()).read()?;
-        if ignores_names(&before) {
-            let version = before.version;
-            bail!("the node runs release {version}, which cannot end a drain; restart it");
-        }
         let id = self.target.id(&before)?;
         if self.target.node.is_none() && !before.draining {
             check_others(node, &before)?;
@@ -130,14 +124,7 @@ impl UndrainArgs {
         if node.undrain(&named(id)).send_if_found()?.is_none() {
             bail!("node {id} is no longer a member of the cluster");
         }
-        let read_status = || {
-            // Release 0.5.0 rejects the parameter, so it is only sent if it is needed.
-            let status = node.status(&Targets::default()).read()?;
-            if status.node_id == id {
-                return Ok(status);
-            }
-            node.status(&Targets::named(id)).read()
-        };
+        let read_status = || node.status(&Targets::named(id)).read();
         let status = wait(self.timeout, read_status, |it| it.ready || is_set_aside(it))
             .context("the drain has ended, but it is unknown whether the node is ready")?;
         let name = &status.node_name;

@@ -85,7 +85,9 @@ impl ErasureArgs {
 }
 
 fn erase(call: Call<ErasedMessages>, json: bool) -> anyhow::Result<()> {
-    let response = call.send_if_found()?.context("the topic or the id is empty, or the node is of an older version that cannot erase messages")?;
+    let response = call
+        .send_if_found()?
+        .context("the topic or the id is empty")?;
     if json {
         println!("{response}");
     } else {

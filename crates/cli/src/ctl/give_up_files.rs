@@ -1,6 +1,6 @@
 //! `ctl give-up-files`.
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use clap::Args;
 use magpie_admin::api::missing_files::GivenUpFiles;
 use magpie_admin_client::NodeHttp;
@@ -25,8 +25,7 @@ impl GiveUpFilesArgs {
             );
             confirm("Messages that are only in missing files will be lost for good. Continue?")?;
         }
-        let response = node.give_up_files().send_if_found()?;
-        let response = response.context("the node runs a release without this command")?;
+        let response = node.give_up_files().send()?;
         let GivenUpFiles {
             partitions,
             missing,

@@ -9,7 +9,6 @@ use std::fs::File;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail};
-use magpie_admin_client::NodeHttp;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -102,15 +101,6 @@ fn check_pages(documents: &[Value]) -> anyhow::Result<()> {
         1 => Ok(()),
         page => Err(missing(page)),
     }
-}
-
-/// The data format that the cluster writes.
-///
-/// # Errors
-/// The request fails.
-pub(super) fn data_format(node: &NodeHttp) -> anyhow::Result<u64> {
-    let upgrade = node.upgrade().send()?;
-    Ok(upgrade.json["format"].as_u64().unwrap_or(1))
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! `ctl membership`: the groups of users.
 
-use anyhow::bail;
 use clap::{ArgGroup, Args, Subcommand};
 use magpie_admin::api::chats::{self, Chat};
 use magpie_admin::api::memberships::{
@@ -122,7 +121,6 @@ impl MembershipArgs {
                 no_data,
                 condition,
             } => {
-                // A node of an earlier release refuses the fields that it does not know.
                 let options = Options {
                     publish: (*publish || *no_publish).then_some(*publish),
                     qos: *qos,
@@ -181,9 +179,7 @@ impl MembershipArgs {
                 Ok(())
             }
             Command::Remove { user, filter } => {
-                let Some(response) = node.remove_membership(user, filter).send_if_found()? else {
-                    bail!("the node is of an older version, which has no memberships; upgrade it");
-                };
+                let response = node.remove_membership(user, filter).send()?;
                 let outcomes = ["is no longer", "was not"]
                     .map(|verb| format!("{verb} a member of {}", escape(filter)));
                 print(response, json, user, outcomes)

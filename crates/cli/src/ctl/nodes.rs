@@ -64,7 +64,7 @@ pub(super) fn nodes(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         ]);
     }
     print!("{table}");
-    // A node of 0.1.0 does not have this route.
+    // A node that is not a member yet has no data format to report.
     let upgrade = node.upgrade().read().ok();
     if let Some(upgrade) = upgrade.filter(|upgrade| upgrade.to.is_some()) {
         println!("\n{}", upgrade::summary(&upgrade));
@@ -110,11 +110,12 @@ mod tests {
 
     #[test]
     fn a_slow_node_is_shown_with_its_cause() {
-        let old_release = json!({
+        let member = json!({
             "id": "1", "name": "a", "state": "up", "voter": true, "this": true,
-            "cluster_addr": "", "mqtt_addr": "", "http_addr": "",
+            "cluster_addr": "", "mqtt_addr": "", "http_addr": "", "incarnation": "",
+            "reachable": true, "draining": false, "set_aside": false,
         });
-        let mut node: Node = serde_json::from_value(old_release).expect("a valid node");
+        let mut node: Node = serde_json::from_value(member).expect("a valid node");
         assert_eq!(state_with_cause(&node), "up");
         node.slow = Some("disk".into());
         assert_eq!(state_with_cause(&node), "slow (disk)");

@@ -44,7 +44,7 @@ impl Care {
         let preview = match preview {
             Ok(preview) => preview,
             Err(error) if self.dry_run => return Err(error),
-            // The node may be of an older release, or only the preview may have failed.
+            // The change may succeed although its preview has failed.
             Err(error) if is_asked => {
                 eprintln!("The effect cannot be shown: {error:#}");
                 return confirm("Try the change anyway?").map(|()| true);

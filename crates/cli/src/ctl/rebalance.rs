@@ -36,8 +36,7 @@ pub(super) struct RebalanceArgs {
 
 impl RebalanceArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
-        let effect = node.preview_rebalance().read_if_supported()?;
-        let effect = effect.context("the node runs an older release; upgrade all nodes first")?;
+        let effect = node.preview_rebalance().read()?;
         if !self.care.confirms(Ok(preview(&effect)), json)? {
             return Ok(());
         }

@@ -77,8 +77,7 @@ struct Progress {
 impl RestoreHistoryArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         // This finds a wrong address or token at once, which the fill would retry.
-        let status = node.awaited_history().read_if_supported()?;
-        let status = status.context("the node runs a release that cannot restore history")?;
+        let status = node.awaited_history().read()?;
         let Some(source) = &self.source else {
             return self.give_up(node, &status, json);
         };

@@ -24,9 +24,7 @@ pub(super) fn secrets(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
             .iter()
             .any(|it| it.this && it.cluster_secret.is_some())
         {
-            bail!(
-                "this node cannot compare secrets: ask a member of the cluster that runs 0.4.0 or later"
-            );
+            bail!("this node cannot compare secrets: ask a member of the cluster");
         }
         let is_pending = |it: &Node| it.state == "up" && it.cluster_secret.is_none();
         if !nodes.iter().any(is_pending) || started.elapsed() > COMPARED_WITHIN {

@@ -30,12 +30,6 @@ impl Target {
         let Some(name) = &self.node else {
             return Ok(&status.node_id);
         };
-        if ignores_names(status) {
-            bail!(
-                "release {} does not know --node; upgrade it",
-                status.version
-            );
-        }
         let mut named = status
             .members
             .iter()
@@ -46,11 +40,6 @@ impl Target {
             (None, _) => bail!("the cluster has no node \"{name}\"; magpie ctl nodes lists them"),
         }
     }
-}
-
-/// Whether the node's release is too old for the parameter `node`.
-pub(super) fn ignores_names(status: &Status) -> bool {
-    matches!(status.version.as_str(), "0.1.0" | "0.2.0")
 }
 
 impl Targets {

@@ -49,7 +49,8 @@ fn converse(mut stream: TcpStream, answer: fn(&str) -> Value) {
 
 fn client(id: &str) -> Value {
     json!({ "id": id, "remote": "127.0.0.1:1", "version": "5.0", "connected_at_ms": 1, "last_seen_ms": 1, "keep_alive_s": 60, "epoch": 1,
-            "subscriptions": 0, "messages_received": 0, "bytes_received": 0, "messages_sent": 0, "bytes_sent": 0, "waiting": 0 })
+            "subscriptions": 0, "messages_received": 0, "bytes_received": 0, "messages_sent": 0, "bytes_sent": 0, "waiting": 0,
+            "waiting_bytes": 0, "authenticated_by": "anonymous" })
 }
 
 /// The value of a parameter.
@@ -128,8 +129,10 @@ fn a_limit_may_be_more_than_a_node_tells_at_once() {
     const CLIENTS: usize = 25_000;
     let node = serve(|asked| {
         if asked == "GET /status" {
-            return json!({ "version": "0.5.0", "uptime_s": 1, "ready": true, "not_ready": "", "draining": false, "connections": 0, "clients": 0,
-                           "subscriptions": 0, "filters": 0, "node_id": "1", "node_name": "node1", "members": [], "groups": [], "routes": 0 });
+            let log = json!({ "fsyncs_within_s": [], "fsyncs": 0, "fsyncs_s": 0, "written_bytes": 0, "segments": 0, "space": "ok" });
+            return json!({ "version": "0.7.0", "uptime_s": 1, "ready": true, "not_ready": "", "draining": false, "connections": 0, "clients": 0,
+                           "subscriptions": 0, "filters": 0, "node_id": "1", "node_name": "node1", "members": [], "groups": [], "routes": 0,
+                           "log": log, "foreign_seeds": [], "under_replicated_partitions": [], "missing_history": {}, "awaits_history": false });
         }
         // A load balancer may send each page to another node.
         assert_eq!(parameter(asked, "node"), Some("1"));
@@ -160,6 +163,7 @@ fn a_limit_may_be_more_than_a_node_tells_at_once() {
 fn a_client_is_away_only_if_every_node_says_so() {
     let node = serve(|asked| match asked.contains("/subscriptions") {
         true => json!({ "subscriptions": [], "next": null }),
+        false if asked.contains("/connections") => json!({ "connections": [], "recorded": false }),
         false => {
             let silent = json!([{ "node": "node2", "error": "does not answer" }]);
             let missing = if asked.contains("lost") {
@@ -202,7 +206,7 @@ fn what_a_client_calls_itself_does_not_command_the_terminal() {
 fn erasing_is_waited_for_and_a_late_answer_is_told_as_one() {
     let node = serve(|_| {
         std::thread::sleep(Duration::from_secs(17));
-        json!({ "sessions": 70_000, "connections": 0, "retained": 0, "missing": [] })
+        json!({ "sessions": 70_000, "connections": 0, "retained": 0, "memberships": 0, "missing": [] })
     });
     let started = Instant::now();
     let late = std::thread::spawn({

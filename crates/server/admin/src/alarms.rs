@@ -471,7 +471,7 @@ mod tests {
         member.slow = Some(Slowness::Network);
         let alarm = of_slow_node(member, &mut gathered).expect("it is slow");
         assert_eq!(alarm.severity, Severity::Critical);
-        assert!(alarm.text.contains("magpie ctl upgrade"));
+        assert!(alarm.text.contains("needs three nodes in service"));
         assert_eq!(gathered.answers[0].1.len(), 3);
 
         member.set_aside = true;
@@ -618,8 +618,6 @@ mod tests {
         status.zones[0].stops_partitions = (0..8).collect();
         status.zones[0].stops_control = true;
         expect(&status, "", "stop the control group and 8 partitions");
-        status.zones[0].affects_placement = false;
-        expect(&status, "", "run magpie ctl upgrade");
     }
 
     #[test]

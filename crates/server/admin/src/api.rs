@@ -1,7 +1,7 @@
 //! `/api/v1`: one module per resource, with its routes, its handlers and the types of its bodies.
 //!
 //! The OpenAPI document is generated from these, so the doc comments of the types are written for users of the API. `magpie ctl` reads the same types
-//! from nodes of older releases: a field that is added to a response needs a default.
+//! from nodes of the previous release: a field that is added to a response needs a default until the next one.
 //!
 //! `magpie ctl` also sends the request types to those nodes, which refuse unknown fields. Its
 //! client omits `None`; any other field that is added to a request needs `skip_serializing_if`.

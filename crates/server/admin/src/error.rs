@@ -6,6 +6,9 @@ use axum::{Extension, Json};
 use magpie_cluster::Error;
 use serde::{Deserialize, Serialize};
 
+/// Describes the 409 of a route that has no reason of its own for it.
+pub(crate) const CLUSTER_REFUSES: &str = "The cluster refuses the request, and the error says why.";
+
 /// A response extension with the reason why the request failed.
 #[derive(Clone)]
 pub(crate) struct Failed(pub(crate) String);

@@ -371,7 +371,7 @@ fn describe_messages() {
     );
     describe_gauge!(
         "magpie_membership_conversion_steps",
-        "Steps that remain until this node's memberships have moved from the store to files. They begin with data format 7."
+        "Steps that remain until this node's memberships have moved from the store to files."
     );
     count(
         "magpie_files_deleted_total",

@@ -19,7 +19,6 @@ pub struct Reloaded {
     /// Likely mistakes in files that were reloaded.
     pub warnings: Vec<FileProblem>,
     /// The settings that have changed in the configuration file since the node started, and that a reload cannot apply.
-    #[serde(default)]
     pub needs_restart: Vec<String>,
 }
 

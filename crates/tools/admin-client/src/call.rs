@@ -82,15 +82,6 @@ impl<T: DeserializeOwned> Call<T> {
         self.node.parse(self.node.accepted(self.response()?)?)
     }
 
-    /// As [`read`](Self::read), but `None` if the node runs a release without this route.
-    pub fn read_if_supported(self) -> anyhow::Result<Option<T>> {
-        let response = self.response()?;
-        match response.status().as_u16() {
-            404 | 405 => Ok(None),
-            _ => self.node.parse(self.node.accepted(response)?).map(Some),
-        }
-    }
-
     /// Sends the request, and keeps the response as it is.
     pub fn send(self) -> anyhow::Result<Answer<T>> {
         self.answer(self.response()?)
@@ -107,7 +98,7 @@ impl<T: DeserializeOwned> Call<T> {
 
     /// Sends the request, and returns a response of any size as it arrives.
     pub fn stream(self) -> Attempt<impl BufRead> {
-        let response = self.response_if_supported().map_err(|it| (it, true))?;
+        let response = self.response().map_err(|it| (it, true))?;
         let is_temporary = is_temporary(&response);
         let response = self
             .node
@@ -167,25 +158,13 @@ impl<T: DeserializeOwned> Call<T> {
         let request = request(self.method.clone(), &url, token, self.body.clone());
         self.node.call(request, Instant::now())
     }
-
-    /// For a route that older releases lack, and that has no 404 of its own.
-    fn response_if_supported(&self) -> anyhow::Result<Response> {
-        let response = self.response()?;
-        if response.status() == 404 {
-            bail!(
-                "{} runs a release without this feature; upgrade it, or use another node",
-                self.node.address
-            );
-        }
-        Ok(response)
-    }
 }
 
 impl Call<Comparison> {
     /// Sends a configuration that only the node can check. The inner error is its objection.
     pub fn submit(mut self, document: &str) -> Attempt<Result<Comparison, ErrorBody>> {
         self.body = document.into();
-        let response = self.response_if_supported().map_err(|it| (it, true))?;
+        let response = self.response().map_err(|it| (it, true))?;
         let is_temporary = is_temporary(&response);
         let node = &self.node;
         let outcome = match response.status().as_u16() {
@@ -201,12 +180,7 @@ impl Call<Comparison> {
 impl Call<ReloadReport> {
     /// As [`read`](Self::read), but it also returns a report that lists failures.
     pub fn report(self) -> anyhow::Result<ReloadReport> {
-        // With a query, 404 means an unknown node.
-        let response = if self.path.contains('?') {
-            self.response()?
-        } else {
-            self.response_if_supported()?
-        };
+        let response = self.response()?;
         let node = &self.node;
         let response = match response.status().as_u16() {
             409 => response,

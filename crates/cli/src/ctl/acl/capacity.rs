@@ -7,10 +7,7 @@ use magpie_access::{RULES_MAX, Rule};
 use magpie_admin::api::LIST_BYTES_MAX;
 use magpie_admin::api::acl::{AclRule, Params};
 use magpie_admin_client::NodeHttp;
-use magpie_state::Version;
 use serde_json::json;
-
-use crate::ctl::import::data_format;
 
 /// The largest file of rules.
 pub(super) const FILE_BYTES_MAX: usize = 16 << 20;
@@ -33,7 +30,7 @@ pub(super) fn existing(node: &NodeHttp) -> anyhow::Result<Vec<AclRule>> {
 
 /// # Errors
 /// The cluster would refuse to add these rules in one request.
-pub(super) fn check(node: &NodeHttp, existing: &[AclRule], rules: &[Rule]) -> anyhow::Result<()> {
+pub(super) fn check(existing: &[AclRule], rules: &[Rule]) -> anyhow::Result<()> {
     let all: HashSet<&Rule> = existing.iter().map(|it| &it.rule).chain(rules).collect();
     let count = all.len().max(rules.len());
     if count > RULES_MAX {
@@ -46,27 +43,6 @@ pub(super) fn check(node: &NodeHttp, existing: &[AclRule], rules: &[Rule]) -> an
         bail!(
             "the rules take {bytes} bytes as JSON, and the limit of one request is {} MiB: add them in parts, the deny rules first",
             LIST_BYTES_MAX >> 20
-        );
-    }
-    if rules.len() > 1 && data_format(node)? < u64::from(Version::ACL_RULE_LISTS.0) {
-        bail!(
-            "adding several rules at once needs data format 3: upgrade all nodes, then run `magpie ctl upgrade`"
-        );
-    }
-    if rules.iter().any(|rule| rule.who.is_prefix()) {
-        check_prefixes(node)?;
-    }
-    Ok(())
-}
-
-/// A node of release 0.3.0 would ignore the field `prefix`, and add the rule for one name.
-///
-/// # Errors
-/// The cluster does not support rules for prefixes yet.
-pub(super) fn check_prefixes(node: &NodeHttp) -> anyhow::Result<()> {
-    if data_format(node)? < u64::from(Version::ACL_PREFIXES.0) {
-        bail!(
-            "a rule for a prefix needs data format 5: upgrade all nodes, then run `magpie ctl upgrade`"
         );
     }
     Ok(())

@@ -83,9 +83,7 @@ impl Foresight {
 
     fn new(mut preview: AclPreview) -> anyhow::Result<Self> {
         let Some((offline, missing)) = preview.away.take().zip(preview.missing.take()) else {
-            bail!(
-                "the node is of an older version, which cannot preview a change for all nodes; upgrade it"
-            );
+            bail!("the response lacks the preview for all nodes");
         };
         let silent = missing.into_iter().map(|missing| missing.node).collect();
         Ok(Self {
@@ -135,7 +133,7 @@ impl Foresight {
                 clients_table(&self.preview.clients, losing)
             ),
         };
-        if let Some(stored @ 1..) = self.preview.losing_stored {
+        if let stored @ 1.. = self.preview.losing_stored {
             text += &format!(
                 "{stored} of them have a persistent session, and lose the subscription's queued messages when they reconnect.\n"
             );
@@ -184,7 +182,8 @@ mod tests {
     fn a_change_is_harmless_only_if_every_node_says_so() {
         let parse = |it| Foresight::new(serde_json::from_value(it).unwrap()).unwrap();
         let harmless = json!({
-            "closes": false, "opens": false, "locks_out_anonymous": false, "connected": 3, "losing": 0, "clients": [], "missing": [],
+            "closes": false, "opens": false, "locks_out_anonymous": false, "connected": 3, "losing": 0,
+            "losing_stored": 0, "clients": [], "missing": [],
             "away": { "checked": 2, "complete": true, "losing": 0, "clients": [] },
         });
         assert!(parse(harmless.clone()).is_harmless());

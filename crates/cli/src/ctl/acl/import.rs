@@ -90,7 +90,7 @@ impl ImportArgs {
         let existing = capacity::existing(node)?;
         precedence::resolve(&mut imported, &existing);
         let rules = imported.rules();
-        capacity::check(node, &existing, &rules).with_context(|| file.clone())?;
+        capacity::check(&existing, &rules).with_context(|| file.clone())?;
         let change = foresight::addition(&rules);
         let mut report = json!({ "lines": imported.lines, "notes": imported.notes() });
         match (json, self.care.dry_run) {

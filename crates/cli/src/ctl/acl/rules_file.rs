@@ -27,7 +27,7 @@ pub(super) fn read(node: &NodeHttp, path: &Path) -> anyhow::Result<Vec<Rule>> {
     if rules.is_empty() {
         bail!("{} has no rule", name(path));
     }
-    capacity::check(node, &capacity::existing(node)?, &rules).with_context(|| name(path))?;
+    capacity::check(&capacity::existing(node)?, &rules).with_context(|| name(path))?;
     Ok(rules)
 }
 

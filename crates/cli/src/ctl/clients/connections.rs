@@ -11,14 +11,12 @@ pub(super) const HOW_TO_RECORD: &str = "to see when and why clients disconnect f
     `magpie ctl settings set cluster.connection_events true` and \
     `magpie ctl history set '$events/connections/+' --for 30d --bytes 1GiB`";
 
-/// Returns `None` if the node is of an older release, or cannot read history now. The rest of the
-/// command is useful without the list.
+/// Returns `None` if the node cannot read history now. The rest of the command is useful without
+/// the list.
 pub(super) fn read(node: &NodeHttp, client: &str) -> Option<ConnectionList> {
-    let call = node.connections(client, &Params::default());
-    call.read_if_supported().unwrap_or_else(|error| {
-        eprintln!("warning: the recent connections are unknown: {error:#}");
-        None
-    })
+    let list = node.connections(client, &Params::default()).read();
+    list.inspect_err(|error| eprintln!("warning: the recent connections are unknown: {error:#}"))
+        .ok()
 }
 
 pub(super) fn print(list: &ConnectionList) {

@@ -1,6 +1,5 @@
 //! `ctl user devices`, `ctl user erase`: a user's clients and data.
 
-use anyhow::bail;
 use clap::Args;
 use magpie_admin::api::devices::Device;
 use magpie_admin::api::erase::Params;
@@ -82,17 +81,9 @@ pub(super) fn erase(node: &NodeHttp, args: &EraseArgs, json: bool) -> anyhow::Re
         messages: args.messages,
         wait: args.wait,
     };
-    let erasure = node.within(ERASE_WITHIN).erase_user(name, &query);
-    let Some(response) = erasure.send_if_found()? else {
-        bail!("the node is of an older version, which cannot do this; upgrade it");
-    };
+    let response = node.within(ERASE_WITHIN).erase_user(name, &query).send()?;
     let erased = response.parse()?;
     erased.missing.iter().for_each(warn_missing);
-    if args.messages && erased.messages.is_none() {
-        bail!(
-            "the sessions are deleted, but the node is of an older version that cannot erase messages; upgrade it"
-        );
-    }
     if json {
         println!("{response}");
         return Ok(());
@@ -104,12 +95,7 @@ pub(super) fn erase(node: &NodeHttp, args: &EraseArgs, json: bool) -> anyhow::Re
     if erased.memberships > 0 {
         println!("{} memberships are removed", erased.memberships);
     }
-    match erased.retained {
-        Some(count) => println!("{count} retained messages are removed"),
-        None => {
-            println!("retained messages stay: the node does not know which the user has published")
-        }
-    }
+    println!("{} retained messages are removed", erased.retained);
     if let Some(messages) = &erased.messages {
         println!("the messages that {name} sent are {}", outcome(messages));
     }

@@ -64,7 +64,6 @@ impl ImportArgs {
         let mut entries = read(&text, &self.hashing).with_context(|| file.clone())?;
         let existing = existing_names(node)?;
         check_names(&mut entries, &existing);
-        check_data_format(node, &mut entries)?;
         let planned = count_importable(&entries);
         if existing.len() + planned > USERS_MAX {
             bail!(
@@ -187,25 +186,6 @@ fn check_names(entries: &mut [Entry], existing: &HashSet<String>) {
             entry.secret = Err(format!("{first} has the same name"));
         }
     }
-}
-
-/// Leaves out the users whose hash the cluster cannot store before it is upgraded.
-fn check_data_format(node: &NodeHttp, entries: &mut [Entry]) -> anyhow::Result<()> {
-    let needed = |entry: &Entry| match &entry.secret {
-        Ok(Secret::Hash(hash)) => u64::from(hash.data_format()),
-        _ => 1,
-    };
-    if entries.iter().all(|entry| needed(entry) == 1) {
-        return Ok(());
-    }
-    let format = import::data_format(node)?;
-    for entry in entries.iter_mut().filter(|entry| needed(entry) > format) {
-        entry.secret = Err(format!(
-            "its hash needs data format {}: upgrade all nodes, then run `magpie ctl upgrade`",
-            needed(entry)
-        ));
-    }
-    Ok(())
 }
 
 /// Adds the importable users. A user whose request fails is reported and marked as left out.

@@ -51,9 +51,7 @@ pub(super) fn unsubscribe(
     filter: &str,
     json: bool,
 ) -> anyhow::Result<()> {
-    let Some(response) = node.unsubscribe_user(name, filter).send_if_found()? else {
-        bail!("the node is of an older version, which cannot do this; upgrade it");
-    };
+    let response = node.unsubscribe_user(name, filter).send()?;
     print(&response, json, |changed, unchanged| {
         format!(
             "{changed} sessions of {name} are not subscribed to {filter} any more; {unchanged} were not before"

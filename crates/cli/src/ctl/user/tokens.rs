@@ -1,7 +1,6 @@
 //! `ctl user revoke-tokens`: refuses the tokens that a user has got so far. `ctl user
 //! lift-revocation` accepts them again.
 
-use anyhow::bail;
 use clap::Args;
 use magpie_admin::api::tokens::Params;
 use magpie_admin_client::NodeHttp;
@@ -40,9 +39,7 @@ impl RevokeArgs {
             for_s: self.for_s,
             cancel_scheduled: self.cancel_scheduled,
         };
-        let Some(response) = node.revoke_tokens(&self.name, &query).send_if_found()? else {
-            bail!("the node is of an older version, which cannot do this; upgrade it");
-        };
+        let response = node.revoke_tokens(&self.name, &query).send()?;
         if json {
             println!("{response}");
             return Ok(());

@@ -1,4 +1,4 @@
-//! Alarms about settings that must be equal on all nodes. A node of release 0.4.0 reports none, and compares a digest of a few itself.
+//! Alarms about settings that must be equal on all nodes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -94,7 +94,7 @@ pub fn export_digest(settings: &BTreeMap<String, String>) {
 }
 
 fn shortened(value: &str) -> String {
-    // Nodes exchange durations in the notation of earlier releases, which has months and years.
+    // Nodes exchange durations in the notation of `humantime`, which has months and years.
     if value.starts_with('"')
         && let Ok(duration) = humantime::parse_duration(value.trim_matches('"'))
     {

@@ -41,12 +41,12 @@ pub(crate) fn of_slow_node(
     } else if is_crashing {
         (
             Severity::Critical,
-            "interrupts its clients each time, because it is not set aside, which needs three replicas, all other nodes and data format 8 (magpie ctl upgrade)",
+            "interrupts its clients each time, because it is not set aside, which needs three replicas and all other nodes",
         )
     } else {
         (
             Severity::Critical,
-            "may delay all clients, because it is not set aside, which needs three nodes in service and data format 7 (magpie ctl upgrade)",
+            "may delay all clients, because it is not set aside, which needs three nodes in service",
         )
     };
     let text =

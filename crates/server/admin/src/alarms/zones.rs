@@ -31,12 +31,7 @@ fn risk(zone: &ZoneStatus) -> Option<String> {
     };
     let control = zone.stops_control.then(|| "the control group".to_owned());
     let stopped: Vec<String> = control.into_iter().chain(partitions).collect();
-    let remedy = match zone.affects_placement {
-        true => {
-            "unless replicas are still moving, run nodes in at least three zones, with a replication factor of at least 3"
-        }
-        false => "placement ignores zones before data format 4, so run magpie ctl upgrade",
-    };
+    let remedy = "unless replicas are still moving, run nodes in at least three zones, with a replication factor of at least 3";
     (!stopped.is_empty()).then(|| {
         let (name, stopped) = (&zone.name, stopped.join(" and "));
         format!("The loss of zone {name} would stop {stopped}: {remedy}")

@@ -34,7 +34,7 @@ pub(super) fn routes() -> Vec<Route> {
             .doc("addRules", "Add an ACL rule, or a list of them atomically. A list may have 10,000 rules in 2 MiB. A rule that exists already keeps its id.")
             .response(201, "The rules apply on this node, and on the others within a heartbeat.")
             .response(400, "A rule is invalid, and none was added. The error names the rule and the field.")
-            .response(409, "There are too many rules, or the cluster's data format is too old: a list needs 3, the action `history` 4, and `prefix` 5.")
+            .response(409, "There are too many rules.")
             .response(500, "The cluster returned no id."),
         Route::delete("/acl/{id}", remove)
             .scopes(&[Admin])

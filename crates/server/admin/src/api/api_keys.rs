@@ -7,7 +7,7 @@ use axum::http::header::CACHE_CONTROL;
 use axum::http::{HeaderName, StatusCode};
 use axum::{Extension, Json};
 use magpie_access::Scope::{self, Admin};
-use magpie_access::{API_KEYS_MAX, Change, Changed};
+use magpie_access::{API_KEYS_MAX, Change};
 use magpie_cluster::Clock;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -32,7 +32,7 @@ pub(super) fn routes() -> Vec<Route> {
             .audited("api-key.add")
             .doc("addApiKey", "Add an API key. Its secret is in this response only. Adding a key deletes those that have expired.")
             .response(201, "The key is accepted by all nodes.")
-            .response(409, "The name is taken, the cluster has 1,000 keys, or its data format is below 4."),
+            .response(409, "The name is taken, or the cluster has 1,000 keys."),
         Route::delete("/api-keys/{name}", remove)
             .scopes(&[Admin])
             .audited("api-key.remove")
@@ -172,12 +172,9 @@ async fn remove(
     Path(name): Path<String>,
 ) -> Result<StatusCode, ApiError> {
     let absent = ApiError::not_found(format!("there is no API key \"{name}\""));
-    let cluster = state.formed_cluster()?;
-    match cluster.access.change(Change::RemoveApiKey { name }).await {
-        // An older data format has no keys.
-        Ok(Changed::Absent) | Err(magpie_cluster::Error::TooNew(_)) => Err(absent),
-        removed => Ok(removed.map(|_| StatusCode::NO_CONTENT)?),
-    }
+    let removed = state.change_access(Change::RemoveApiKey { name }).await?;
+    removed.ok_or(absent)?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 async fn whoami(

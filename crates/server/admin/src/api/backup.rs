@@ -14,7 +14,7 @@ use magpie_state::{ClusterId, PartitionId, Position};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use crate::error::ApiError;
+use crate::error::{ApiError, CLUSTER_REFUSES};
 use crate::extract::{Body as JsonBody, OptionalBody, Query};
 use crate::route::Route;
 use crate::state::SharedState;
@@ -31,13 +31,13 @@ pub(super) fn routes() -> Vec<Route> {
             .scopes(&[Backup]).audited("backup")
             .doc("takeBackup", "Download a backup of the cluster. If it fails after the response has begun, the connection is aborted.")
             .file("The backup file, which `magpie inspect` verifies.")
-            .response(409, "Another backup is running, or `per_partition` needs data format 6.")
+            .response(409, "Another backup is running.")
             .response(507, "This node has too little free disk space to collect a backup."),
         Route::post("/backup/part", take_part)
             .scopes(&[Backup]).audited("backup.part")
             .doc("takeBackupPart", "Download one partition's history and sink backlogs, for a backup with `per_partition`. If it fails after the response has begun, the connection is aborted.")
             .file("The part, which belongs beside its backup.")
-            .response(409, "The backup is of another cluster, or the data format is older than 6.")
+            .response(409, "The backup is of another cluster.")
             .response(503, "This node is sending too many parts."),
         Route::get("/backup/last", last)
             .scopes(&[Backup])
@@ -47,7 +47,7 @@ pub(super) fn routes() -> Vec<Route> {
             .scopes(&[Backup]).audited("backup.record")
             .doc("recordBackup", "Record that a backup was stored. This sets the metric and `last_backup_ms` in `/status`.")
             .response(204, "The time is recorded, unless a later one was.")
-            .response(409, "The cluster has not been upgraded to data format 4."),
+            .response(409, CLUSTER_REFUSES),
     ]
 }
 

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::page::Page;
 use crate::audit::Details;
-use crate::error::ApiError;
+use crate::error::{ApiError, CLUSTER_REFUSES};
 use crate::extract::{Body, Path, Query};
 use crate::route::Route;
 use crate::state::SharedState;
@@ -39,7 +39,7 @@ pub(super) fn routes() -> Vec<Route> {
                 200,
                 "The ban applies on this node, and on the others within a heartbeat.",
             )
-            .response(409, "There are too many bans, the reason is too long, or a ban of a key needs data format 8."),
+            .response(409, "There are too many bans, or the reason is too long."),
         Route::delete("/bans/{target}", remove)
             .scopes(&[Admin])
             .audited("ban.remove")
@@ -47,7 +47,7 @@ pub(super) fn routes() -> Vec<Route> {
             .parameter("target", TARGET)
             .response(204, "The ban is removed.")
             .response(404, "There is no such ban.")
-.response(409, "A ban of a key needs data format 8."),
+            .response(409, CLUSTER_REFUSES),
     ]
 }
 

@@ -23,7 +23,7 @@ use crate::state::SharedState;
 const UNREAD_USERS_MAX: usize = 1000;
 
 const NAME: &str = "The user name.";
-const NOT_ENABLED: &str = "`cluster.chats` is not set, or the data format is below 5.";
+const NOT_ENABLED: &str = "`cluster.chats` is not set.";
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -41,7 +41,7 @@ pub(super) fn routes() -> Vec<Route> {
             .parameter("topic", "The topic of the chat.")
             .response_of::<schema::ChatMarker>(200, "The marker as it is now.")
             .response(404, "The user is no member of this chat.")
-            .response(409, "`cluster.chats` is not set, or the data format is below 5, or below 7 with `clear`, or below 8 with `private`."),
+            .response(409, NOT_ENABLED),
         Route::post("/unread", unread)
             .scopes(&[Backend])
             .body_bytes_max(LIST_BYTES_MAX)
@@ -206,7 +206,7 @@ mod schema {
         chats: Vec<Chat>,
         /// The `after` for the next page; null on the last page.
         next: Option<String>,
-        /// The `since` for a later list: take that of the last page. Null before data format 6.
+        /// The `since` for a later list: take that of the last page.
         sync: Option<String>,
         /// On the first page, if the user's chats may have changed since `since`: the chats that have no row on any page. All others were left.
         #[cfg_attr(test, schemars(default, skip_serializing_if = "Vec::is_empty"))]
@@ -246,7 +246,7 @@ mod schema {
         latest: Option<String>,
         /// The messages of others after `read`, without quiet ones.
         unread: u32,
-        /// How many of those mention the user; 0 before data format 7.
+        /// How many of those mention the user.
         mentions: u32,
         /// Whether there may be more than `unread`.
         more: bool,

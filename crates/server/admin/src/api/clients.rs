@@ -121,22 +121,19 @@ pub struct Client {
     /// The authenticated user name.
     pub user: Option<String>,
     /// The authentication method: `anonymous`, `users`, `scram`, `jwt`, `http` or `certificate`.
-    #[serde(default)]
     pub authenticated_by: String,
     /// The client certificate; null without one, or if a proxy has ended TLS.
     pub certificate: Option<Certificate>,
     /// The client's address and port.
     pub remote: String,
-    /// The name of the listener that accepted it, such as `mqtts` for `mqtts_listen`; null if its node is older than 0.7.0.
+    /// The name of the listener that accepted it, such as `mqtts` for `mqtts_listen`.
     pub listener: Option<String>,
     /// The MQTT version: `3.1`, `3.1.1` or `5.0`.
     pub version: String,
     /// When it connected, as Unix time in milliseconds.
     pub connected_at_ms: u64,
     /// When its last packet arrived, as Unix time in milliseconds.
-    // This and `waiting_bytes` are `None` only in a response of 0.1.0.
-    #[cfg_attr(test, schemars(with = "u64"))]
-    pub last_seen_ms: Option<u64>,
+    pub last_seen_ms: u64,
     /// The Keep Alive in seconds; 0 is off.
     pub keep_alive_s: u16,
     /// Orders the connections of one client: the newer one has the higher epoch.
@@ -154,8 +151,7 @@ pub struct Client {
     /// Messages queued for it in the memory of its node.
     pub waiting: usize,
     /// The bytes of those messages.
-    #[cfg_attr(test, schemars(with = "u64"))]
-    pub waiting_bytes: Option<u64>,
+    pub waiting_bytes: u64,
 }
 
 /// The certificate of a connected client.
@@ -423,7 +419,7 @@ impl From<&ClientInfo> for Client {
             listener: info.listener.clone(),
             version: info.version.to_string(),
             connected_at_ms: unix_ms(info.connected_at),
-            last_seen_ms: Some(info.heard_ms),
+            last_seen_ms: info.heard_ms,
             keep_alive_s: info.keep_alive_s,
             epoch: info.epoch.0,
             subscriptions: info.subscriptions,
@@ -432,7 +428,7 @@ impl From<&ClientInfo> for Client {
             messages_sent: info.messages_sent,
             bytes_sent: info.bytes_sent,
             waiting: info.waiting,
-            waiting_bytes: Some(info.waiting_bytes as u64),
+            waiting_bytes: info.waiting_bytes as u64,
         }
     }
 }
@@ -465,7 +461,7 @@ mod tests {
             listener: None,
             version: String::from("5.0"),
             connected_at_ms: 1,
-            last_seen_ms: None,
+            last_seen_ms: 0,
             keep_alive_s: 0,
             epoch,
             subscriptions: 0,
@@ -474,7 +470,7 @@ mod tests {
             messages_sent: 0,
             bytes_sent: 0,
             waiting,
-            waiting_bytes: None,
+            waiting_bytes: 0,
         }
     }
 

@@ -26,7 +26,7 @@ pub use self::document::{HIDDEN, SECRET_FIELDS};
 use self::plan::Plan;
 use crate::access::Identity;
 use crate::audit::Details;
-use crate::error::ApiError;
+use crate::error::{ApiError, CLUSTER_REFUSES};
 use crate::extract::{LIST_BYTES_MAX, Query, RawBody};
 use crate::route::Route;
 use crate::state::SharedState;
@@ -50,7 +50,7 @@ pub(super) fn routes() -> Vec<Route> {
             .doc("previewConfiguration", "Compare the cluster with a configuration. Nothing is changed.")
             .response(200, "The differences.")
             .response(400, INVALID)
-            .response(409, "The cluster's data format is too old."),
+            .response(409, CLUSTER_REFUSES),
         Route::post("/configuration", apply)
             .scopes(&[Admin])
             .audited("configuration.apply")
@@ -60,7 +60,7 @@ pub(super) fn routes() -> Vec<Route> {
             .doc("applyConfiguration", "Make the cluster match a configuration. If the request is interrupted, repeat it.")
             .response(200, "The differences that there were.")
             .response(400, INVALID)
-            .response(409, "A change needs `confirm`, or the cluster's data format is too old.")
+            .response(409, "A change needs `confirm`.")
             .response(422, "The destination of a sink cannot be reached. Nothing was changed."),
     ]
 }
@@ -245,7 +245,6 @@ async fn compare<'a>(
     if let Some(section) = &wanted.api_keys {
         api_keys::compare(&mut plan, section, identity.key_name())?;
     }
-    plan.check_format()?;
     plan.warn_of_lockout()?;
     Ok(plan)
 }

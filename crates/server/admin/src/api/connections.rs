@@ -45,7 +45,6 @@ pub struct Params {
 /// A page of a client's ended connections.
 #[derive(Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(default)]
 pub struct ConnectionList {
     /// The connections, newest first.
     pub connections: Vec<EndedConnection>,

@@ -103,7 +103,6 @@ pub(crate) struct Session {
     node: Option<u64>,
     expiry_s: u32,
     subscriptions: usize,
-    #[serde(default)]
     last_seen_ms: Option<u64>,
 }
 
@@ -227,10 +226,10 @@ impl Device {
             node: client.node,
             remote: Some(client.remote),
             connected_at_ms: Some(client.connected_at_ms),
-            last_seen_ms: client.last_seen_ms,
+            last_seen_ms: Some(client.last_seen_ms),
             subscriptions: Some(client.subscriptions),
             waiting_messages: Some(client.waiting as u64),
-            waiting_bytes: client.waiting_bytes,
+            waiting_bytes: Some(client.waiting_bytes),
             waiting_complete: Some(true),
             is_persistent: self.is_persistent,
             client: client.id,

@@ -28,10 +28,7 @@ pub(super) fn routes() -> Vec<Route> {
             )
             .parameter("target", bans::TARGET)
             .response(200, "The effect of the ban.")
-            .response(
-                409,
-                "There are too many bans, or a ban of a key needs data format 8.",
-            ),
+            .response(409, "There are too many bans."),
         Route::get("/users/{name}/removal/preview", removal)
             .scopes(&[Read])
             .doc(
@@ -153,7 +150,6 @@ async fn preview(
 ) -> Result<Json<DisconnectPreview>, ApiError> {
     let cluster = state.formed_cluster()?;
     // A change that would be refused is an error, and not a list of missing nodes.
-    cluster.access.check_format(query.change())?;
     query.applied_to(&*state.policy()?)?;
     let gathered = peer_query::all(cluster, query).await;
     let mut all = DisconnectPreview {

@@ -1,7 +1,7 @@
 //! `/drain`: moves clients and leaderships off this node, unless another node is already out of service.
 //!
 //! Two drains may race. Each node first sets a claim and then queries all others, so at least one of them sees the other's claim or drain. The node with
-//! the higher id gives up, and the one with the lower id waits for that. This needs no quorum and no data format.
+//! the higher id gives up, and the one with the lower id waits for that. This needs no quorum.
 
 use std::time::Duration;
 
@@ -241,10 +241,7 @@ async fn others(cluster: &Cluster) -> Vec<(MemberStatus, Service)> {
             let node = nodes::id_of(&member).unwrap_or(NodeId(0));
             let service = match peer_query::one(cluster, node, &DrainQuery {}).await {
                 Ok(service) => service,
-                // Release 0.2.0 reports a drain only in its ping replies.
-                Err(QueryError::Unknown) if member.draining => Service::Draining,
-                Err(QueryError::Unknown) => Service::Ready,
-                Err(QueryError::Failed(_)) => Service::NotReady,
+                Err(QueryError::Unknown | QueryError::Failed(_)) => Service::NotReady,
                 Err(QueryError::Silent) => Service::Down,
             };
             (member, service)

@@ -15,7 +15,6 @@ use axum::extract::State;
 use axum::{Extension, Json};
 use magpie_access::Scope::{Backend, Backup};
 use magpie_cluster::{Cluster, Error};
-use magpie_state::control::Requirement;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::Instant;
@@ -25,7 +24,7 @@ use self::line::Line;
 use self::subject::Subject;
 use super::page;
 use crate::audit::Details;
-use crate::error::ApiError;
+use crate::error::{ApiError, CLUSTER_REFUSES};
 use crate::extract::{LIST_BYTES_MAX, OptionalBody};
 use crate::route::Route;
 use crate::state::SharedState;
@@ -50,7 +49,7 @@ pub(super) fn routes() -> Vec<Route> {
                  or one user. It changes nothing, and any node can serve the next page.",
             )
             .response(200, "One page.")
-            .response(409, "This needs data format 7: see `magpie ctl upgrade`.")
+            .response(409, CLUSTER_REFUSES)
             .response(
                 503,
                 "A partition does not respond, its history is still being restored, or the node is \
@@ -109,9 +108,6 @@ async fn dump(
         request.topic.as_deref(),
     )?;
     let cluster = state.current_cluster().await?;
-    if !cluster.allows(Requirement::DUMPS.version) {
-        return Err(Error::TooNew(Requirement::DUMPS).into());
-    }
     let cursor = match &request.after {
         Some(text) => Cursor::decode(text, cluster, &subject)?,
         None => Cursor::default(),

@@ -10,7 +10,7 @@ use magpie_codec::{MessageId, Text, TopicName};
 use magpie_state::{Erasure, NAME_DIGEST_CHARS, PartitionId, Position, RecordedErasure};
 use serde::{Deserialize, Serialize};
 
-use crate::error::ApiError;
+use crate::error::{ApiError, CLUSTER_REFUSES};
 use crate::extract::Query;
 use crate::route::Route;
 use crate::state::SharedState;
@@ -22,7 +22,7 @@ pub(super) fn routes() -> Vec<Route> {
             .with_query()
             .doc("listErasures", "List the pending erasures, and those completed within `cluster.erasure_record_age`. An erasure may appear in both forms.")
             .response(200, "A page of the record.")
-            .response(409, "The cluster's data format is older than 5.")
+            .response(409, CLUSTER_REFUSES)
             .response(503, "A partition does not respond."),
     ]
 }

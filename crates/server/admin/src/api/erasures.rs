@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::retained::topic_name;
 use crate::audit::Details;
-use crate::error::ApiError;
+use crate::error::{ApiError, CLUSTER_REFUSES};
 use crate::extract::{Path, Query};
 use crate::route::Route;
 use crate::state::SharedState;
@@ -22,7 +22,6 @@ use crate::state::SharedState;
 /// The longest wait for the disks. It is below the timeout of these requests, so that the response can name the nodes.
 const FLUSH_WITHIN: Duration = Duration::from_secs(540);
 
-const OLD_FORMAT: &str = "The cluster's data format is older than 4.";
 const UNFINISHED: &str = "A part of the cluster does not respond, too many erasures are pending, or a node has not cleared its disk. Retrying is safe.";
 
 pub(super) fn routes() -> Vec<Route> {
@@ -35,7 +34,7 @@ pub(super) fn routes() -> Vec<Route> {
             .parameter("topic", "The topic name.")
             .parameter("id", "The message id.")
             .response(200, "The message is hidden, or did not exist.")
-            .response(409, OLD_FORMAT)
+            .response(409, CLUSTER_REFUSES)
             .response(503, UNFINISHED),
         Route::delete("/messages/{topic}", erase_topic)
             .scopes(&[Backend])
@@ -44,7 +43,7 @@ pub(super) fn routes() -> Vec<Route> {
             .doc("eraseTopic", "Erase all messages of a topic from history, queues and retained messages. Later messages are not affected.")
             .parameter("topic", "The topic name.")
             .response(200, "The messages are hidden.")
-            .response(409, OLD_FORMAT)
+            .response(409, CLUSTER_REFUSES)
             .response(503, UNFINISHED),
         Route::get("/erasures", show)
             .scopes(&[Read, Backend])
@@ -55,7 +54,7 @@ pub(super) fn routes() -> Vec<Route> {
             .audited("erasures.flush")
             .doc("flushErasures", "Remove all erased and expired messages from the disks now, and wait for it. Every node copies its log and its store.")
             .response(200, "No disk has a message that was erased or had expired before the request.")
-            .response(409, OLD_FORMAT)
+            .response(409, CLUSTER_REFUSES)
             .response(503, UNFINISHED),
     ]
 }
@@ -91,7 +90,6 @@ pub struct ErasureStatus {
     /// The time within which erased messages leave the disks, in seconds (`cluster.erase_within`).
     pub within_s: u64,
     /// The same for the old history of erased topics and users (`history.erase_old_within`).
-    #[serde(default)]
     pub old_within_s: u64,
     /// The names of the nodes that have not finished the disk work. Empty until that work begins.
     pub waiting_for: Vec<String>,
@@ -113,7 +111,6 @@ pub struct PartitionErasures {
     /// When the oldest was requested, as Unix time in milliseconds.
     pub oldest_ms: u64,
     /// Whether only old history still has the messages.
-    #[serde(default)]
     pub only_old_history: bool,
     /// The names of its replicas' nodes that have not finished the disk work.
     pub waiting_for: Vec<String>,

@@ -6,7 +6,7 @@ use magpie_access::Scope::Read;
 use magpie_access::{Action, Effect, Policy, Subject, check_name, needs_a_rule};
 use magpie_broker::{Login, queue_group};
 use magpie_codec::{Text, TopicFilter, TopicName};
-use magpie_state::{TopicMembership, Version, VisibleHistory, any_covering};
+use magpie_state::{TopicMembership, VisibleHistory, any_covering};
 use serde::{Deserialize, Serialize};
 
 use super::acl;
@@ -66,7 +66,6 @@ pub struct Explanation {
     /// The rules that deny the action, or else those that allow it.
     pub rules: Vec<acl::AclRule>,
     /// The user's memberships that allow the action. A rule that denies it wins over them.
-    #[serde(default)]
     pub memberships: Vec<Membership>,
 }
 
@@ -108,15 +107,7 @@ async fn explain(
     }
     if let Some(group) = params.queue_group() {
         let topics = group.filter();
-        if cluster.allows(Version::QUEUE_GROUPS) {
-            answer = answer.with_group(by_rules(&policy, &subject, action, topics), topics);
-        } else {
-            answer.why = format!(
-                "{}; nothing from {topics} arrives, because $queue/ joins a share group only with data format {}",
-                answer.why,
-                Version::QUEUE_GROUPS
-            );
-        }
+        answer = answer.with_group(by_rules(&policy, &subject, action, topics), topics);
     }
     if action == Action::Publish && state.node()?.history().reserves_for_notices(&filter) {
         answer = Explanation::without_rules(

@@ -34,7 +34,7 @@ pub(super) fn routes() -> Vec<Route> {
             )
             .parameter("filter", "The topic filter.")
             .response(200, "The rule is in force: history keeps the matching QoS 1 and 2 messages from now on, except those in `direct_filters`. With `qos0`, it keeps the QoS 0 messages too.")
-            .response(409, "The cluster has 32 rules, or its data format is below 4, or below 5 for `edit_within_s`, or below 6 for `announce_erasures`, or below 7 for `user_bytes_per_day`, or below 8 for `qos0`, `only_stored` and `expiry_intervals_s`."),
+            .response(409, "The cluster has 32 rules."),
         Route::delete("/history-rules/{filter}", remove)
             .scopes(&[Admin])
             .audited("history.remove")
@@ -64,23 +64,17 @@ pub struct HistoryRule {
     /// The budget of one copy of the history. Each partition has an equal share, and drops its oldest messages beyond that.
     pub bytes_max: u64,
     /// How long a sender may edit or delete a message, in seconds; 0 if edits are not enabled.
-    #[serde(default)]
     pub edit_within_s: u64,
     /// Whether an erasure publishes a notice, so that devices can remove their copies.
-    #[serde(default)]
     pub announce_erasures: bool,
     /// Whether it also keeps the QoS 0 messages, each at most once.
-    #[serde(default)]
     pub qos0: bool,
     /// The bytes that one user may add to each partition's history per day; 0 for no limit.
-    #[serde(default)]
     pub user_bytes_per_day: u64,
     /// Whether it refuses the QoS 0 and the retained messages of MQTT clients.
-    #[serde(default)]
     pub only_stored: bool,
     /// The Message Expiry Intervals that MQTT clients may use, in seconds; empty if all are
     /// allowed.
-    #[serde(default)]
     pub expiry_intervals_s: Vec<u32>,
     /// When the rule was created, as Unix time in milliseconds.
     pub created_ms: u64,
@@ -250,7 +244,7 @@ pub(super) fn limits_of(rule: &magpie_state::HistoryRule) -> Value {
         "announce_erasures": rule.announces_erasures,
         "user_bytes_per_day": rule.user_bytes_per_day,
     });
-    // The import of an older release refuses a dump that has these fields.
+    // Few rules use these fields, so dumps and exports omit their defaults.
     if rule.stores_qos0 {
         limits["qos0"] = json!(true);
     }

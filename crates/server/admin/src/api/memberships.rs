@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::audit::Details;
-use crate::error::ApiError;
+use crate::error::{ApiError, CLUSTER_REFUSES};
 use crate::extract::{Body, LIST_BYTES_MAX, OptionalBody, Path, nullable};
 use crate::protection;
 use crate::route::Route;
@@ -47,7 +47,7 @@ pub(super) fn routes() -> Vec<Route> {
             .parameter("name", NAME)
             .parameter("filter", FILTER)
             .response(200, IN_EFFECT)
-            .response(409, "A limit on memberships is reached, clients must log in but there is no ACL rule, or this needs data format 4, or 8 with `data` or `if`: see `magpie ctl upgrade`.")
+            .response(409, "A limit on memberships is reached, or clients must log in but there is no ACL rule.")
             .response(503, UNCONFIRMED),
         Route::delete("/users/{name}/memberships/{filter}", delete)
             .scopes(&[Backend])
@@ -56,7 +56,7 @@ pub(super) fn routes() -> Vec<Route> {
             .parameter("name", NAME)
             .parameter("filter", FILTER)
             .response(200, IN_EFFECT)
-            .response(409, "This needs data format 4: see `magpie ctl upgrade`.")
+            .response(409, CLUSTER_REFUSES)
             .response(503, UNCONFIRMED),
         Route::post("/memberships", change_many)
             .scopes(&[Backend])
@@ -64,7 +64,7 @@ pub(super) fn routes() -> Vec<Route> {
             .body_bytes_max(LIST_BYTES_MAX)
             .doc("changeMemberships", "Add and remove up to 1,000 memberships. The changes are independent: one that exceeds a limit is listed under `refused`.")
             .response(200, "The changes are in effect, except for the refused ones.")
-            .response(409, "Clients must log in but there is no ACL rule, or this needs data format 4, or 8 with `data` or `if`: see `magpie ctl upgrade`.")
+            .response(409, "Clients must log in but there is no ACL rule.")
             .response(503, UNCONFIRMED),
         Route::get("/users/{name}/memberships", lists::of_user)
             .scopes(&[Read, Backend])
@@ -95,7 +95,6 @@ pub struct Membership {
     /// How much history the user may read.
     pub history: HistoryAccess,
     /// Whether the user shows its read marker, and may read those of the members who do.
-    #[serde(default)]
     pub receipts: bool,
     /// When the user joined, as Unix time in milliseconds.
     pub joined_at_ms: u64,
@@ -154,17 +153,17 @@ pub struct Options {
     pub qos: Option<u8>,
     /// Default `joined`.
     pub history: Option<HistoryAccess>,
-    /// Whether the user shows its read marker, and may read those of the members who do. Default false; true needs data format 5.
+    /// Whether the user shows its read marker, and may read those of the members who do. Default false.
     pub receipts: Option<bool>,
     /// An opaque text of up to 512 bytes, which appears in the user's chat list. Null clears it,
-    /// and leaving it out keeps it. It needs data format 8.
+    /// and leaving it out keeps it.
     #[serde(
         default,
         deserialize_with = "nullable",
         skip_serializing_if = "Option::is_none"
     )]
     pub data: Option<Option<String>>,
-    /// The condition of the change. It needs data format 8.
+    /// The condition of the change.
     #[serde(rename = "if", skip_serializing_if = "Option::is_none")]
     pub condition: Option<Condition>,
 }
@@ -201,18 +200,18 @@ pub struct NewMembership {
     /// Default `joined`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<HistoryAccess>,
-    /// Whether the user shows its read marker, and may read those of the members who do. Default false; true needs data format 5.
+    /// Whether the user shows its read marker, and may read those of the members who do. Default false.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receipts: Option<bool>,
     /// An opaque text of up to 512 bytes, which appears in the user's chat list. Null clears it,
-    /// and leaving it out keeps it. It needs data format 8.
+    /// and leaving it out keeps it.
     #[serde(
         default,
         deserialize_with = "nullable",
         skip_serializing_if = "Option::is_none"
     )]
     pub data: Option<Option<String>>,
-    /// The condition of the change. It needs data format 8.
+    /// The condition of the change.
     #[serde(rename = "if", skip_serializing_if = "Option::is_none")]
     pub condition: Option<Condition>,
 }
@@ -340,7 +339,7 @@ async fn apply(
     }
     let outcomes = cluster.memberships.change(changes, CONFIRMED_WITHIN).await;
     let outcomes = outcomes.map_err(|error| match error {
-        magpie_cluster::Error::Refused(_) | magpie_cluster::Error::TooNew(_) => error.into(),
+        magpie_cluster::Error::Refused(_) => error.into(),
         error => {
             metrics::counter!("magpie_membership_requests_unconfirmed_total").increment(1);
             ApiError::unavailable(&format!("{error}; repeat the request"))

@@ -34,7 +34,6 @@ pub struct GivenUpFiles {
     /// The numbers of the partitions that had such files.
     pub partitions: Vec<u32>,
     /// Nodes that could not be reached, and may still wait for files.
-    #[serde(default)]
     pub missing: Vec<MissingNode>,
 }
 

@@ -57,18 +57,14 @@ pub struct Node {
     /// `up` or `down`, as the control group has recorded it.
     pub state: String,
     /// Whether it has responded recently. Unlike `state`, this changes without a quorum too.
-    #[serde(default = "assumed")]
     pub reachable: bool,
     /// Whether it is draining or stopping, and so accepts no clients. Its `state` stays `up`.
-    #[serde(default)]
     pub draining: bool,
     /// Why it is much slower than the others: `disk`, `network`, `cpu`, or `crashes` in a crash loop; null if it is not.
     pub slow: Option<String>,
     /// Whether the cluster has taken it out of service because it is slow. It returns by itself.
-    #[serde(default)]
     pub set_aside: bool,
     /// Identifies the current run of its process.
-    #[serde(default)]
     pub incarnation: String,
     /// `HOST:PORT` for other nodes.
     pub cluster_addr: String,
@@ -94,11 +90,6 @@ pub struct Node {
     pub has_second_secret: Option<bool>,
     /// The load that it reported in the last seconds; null if it is down or unresponsive.
     pub load: Option<Load>,
-}
-
-/// Nodes before 0.3.0 report neither reachability nor quorum.
-pub(super) const fn assumed() -> bool {
-    true
 }
 
 /// The load of a node. Messages are counted since it started.

@@ -57,7 +57,7 @@ pub(super) fn routes() -> Vec<Route> {
             .response_of::<PublishResponse>(200, "The message is published, or all messages of the batch are.")
             .response_of::<BatchResults>(207, "Some messages of the batch are not published.")
             .response(404, "The original of an edit does not exist.")
-            .response(409, "The idempotency key belongs to another message of the last ten minutes, or a field needs a setting, a history rule or a newer data format.")
+            .response(409, "The idempotency key belongs to another message of the last ten minutes, or a field needs a setting or a history rule.")
             .response(413, "The message is too large, or the batch has too many messages.")
             .response(503, "The node is starting, or the partition of the topic does not respond. Retry with the same idempotency key.")
             .response(507, "The disk is nearly full, or a limit on retained or scheduled messages, idempotency keys or deletes is reached."),
@@ -169,7 +169,7 @@ enum PublishResponse {
 #[derive(Serialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 struct Published {
-    /// The message id; later messages to a topic have higher ids. Null at QoS 0, for topics of the direct class, before data format 2,
+    /// The message id; later messages to a topic have higher ids. Null at QoS 0, for topics of the direct class,
     /// and for a delete of a message that is already gone. For a scheduled message, it is the id by which to cancel it.
     id: Option<String>,
     /// Present and true if the idempotency key was known, so that this request stored and delivered

@@ -26,7 +26,7 @@ use crate::peer_query::{self, PeerQuery};
 use crate::route::Route;
 use crate::state::{self, SharedState};
 
-const REFUSED: &str = "A node is out of service, or runs an older release.";
+const REFUSED: &str = "A node is out of service.";
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -221,7 +221,7 @@ async fn ask<Q: PeerQuery>(
     let answer = peer_query::one(cluster, nodes::id_of(member)?, &query).await;
     answer.map_err(|error| {
         let name = &member.name;
-        let why = format!("{name} {error}; rebalance when all nodes are ready and upgraded");
+        let why = format!("{name} {error}; rebalance when all nodes are ready");
         ApiError::new(StatusCode::CONFLICT, why)
     })
 }

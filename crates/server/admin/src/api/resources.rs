@@ -44,7 +44,6 @@ pub(crate) struct NodeResources {
     #[serde(flatten)]
     resources: Resources,
     /// The memory of the node against `memory_max`, by its main parts.
-    #[serde(default)]
     memory: Option<MemoryUse>,
 }
 

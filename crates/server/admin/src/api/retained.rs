@@ -75,7 +75,6 @@ pub struct RetainedMessage {
     /// The client identifier of the publisher.
     pub publisher: String,
     /// The authenticated user name of the publisher; null if it had none.
-    #[serde(default)]
     pub sender: Option<String>,
     /// The QoS that it was published with.
     pub qos: u8,
@@ -97,7 +96,6 @@ pub struct RetainedDetails {
     /// The first 4096 bytes of the payload as text; invalid UTF-8 is replaced.
     pub payload_text: String,
     /// The same bytes in Base64.
-    #[serde(default)]
     pub payload_base64: String,
 }
 
@@ -142,7 +140,7 @@ async fn show(
     }))
 }
 
-/// Removes the retained message; also one that has expired and is still stored, as before data format 4.
+/// Removes the retained message; also one that has expired and is still stored.
 async fn clear(
     State(state): State<SharedState>,
     Path(topic): Path<String>,

@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use self::plan::Plan;
-pub(super) use self::plan::awaited_upgrade;
 use crate::audit::{Details, DryRun, Target};
 use crate::error::ApiError;
 use crate::extract::Body;
@@ -46,10 +45,7 @@ pub(super) fn routes() -> Vec<Route> {
                 200,
                 "All serving nodes use the values, unless a warning names them.",
             )
-            .response(
-                409,
-                "A change needs `confirm`, a newer data format, or a URL that a node lacks.",
-            ),
+            .response(409, "A change needs `confirm`, or a URL that a node lacks."),
     ]
 }
 

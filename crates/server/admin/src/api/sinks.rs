@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::history_rules::{bypass_warnings, disk_warning, gap_warnings};
 use crate::audit::Details;
-use crate::error::ApiError;
+use crate::error::{ApiError, CLUSTER_REFUSES};
 use crate::extract::{Body, LIST_BYTES_MAX, Path};
 use crate::route::Route;
 use crate::state::SharedState;
@@ -38,7 +38,7 @@ pub(super) fn routes() -> Vec<Route> {
             .doc("addSink", "Add a sink. It needs `filters` and `url`. The node tries the destination first.")
             .parameter("name", NAME)
             .response(201, "The sink gets the matching QoS 1 and 2 messages from now on, except those in `direct_filters`. With `qos0`, it gets the QoS 0 messages too.")
-            .response(409, "The name is taken, the cluster has 16 sinks, or its data format is too old for the sink.")
+            .response(409, "The name is taken, or the cluster has 16 sinks.")
             .response(422, PROBE_FAILED),
         Route::put("/sinks/{name}", set)
             .scopes(&[Admin])
@@ -48,7 +48,7 @@ pub(super) fn routes() -> Vec<Route> {
             .parameter("name", NAME)
             .response(200, "The sink continues with its backlog.")
             .response(404, ABSENT)
-            .response(409, "The cluster's data format is too old for the new destination, or for `qos0`.")
+            .response(409, CLUSTER_REFUSES)
             .response(422, PROBE_FAILED),
         Route::post("/sinks/{name}/pause", pause)
             .scopes(&[Admin])
@@ -99,7 +99,6 @@ pub struct Sink {
     /// The topic filters of its messages.
     pub filters: Vec<String>,
     /// Whether it also gets the QoS 0 messages.
-    #[serde(default)]
     pub qos0: bool,
     /// The destination, with `...` in place of its query.
     pub url: String,
@@ -118,7 +117,6 @@ pub struct Sink {
     /// The SASL user; null likewise.
     pub sasl_username: Option<String>,
     /// Whether it presents a certificate of its own.
-    #[serde(default)]
     pub has_client_certificate: bool,
     /// `cloudevents` or `json` for HTTP; otherwise null.
     pub content_type: Option<String>,
@@ -147,7 +145,6 @@ pub struct Sink {
     /// Why it is paused; null if it is not.
     pub pause_reason: Option<String>,
     /// Whether it is retrying because the receiver refuses its address, login or permissions.
-    #[serde(default)]
     pub refused: bool,
     /// Whether it has used up its budget, and misses new messages until it is resumed.
     pub suspended: bool,
@@ -169,7 +166,6 @@ pub struct Sink {
     pub missed: u64,
     /// The matching QoS 0 and direct messages that it has not sent. With `qos0`, it skips no QoS 0
     /// message. Each node counts them from its start.
-    #[serde(default)]
     pub skipped: u64,
     /// The last failure, which may be over; null if none is known.
     pub last_error: Option<String>,
@@ -178,7 +174,6 @@ pub struct Sink {
     /// Reasons why the sink may not get the intended messages.
     pub warnings: Vec<String>,
     /// The messages that have failed when they were sent alone: at most one for each partition, the longest waiting first.
-    #[serde(default)]
     pub blocking: Vec<BlockingMessage>,
 }
 

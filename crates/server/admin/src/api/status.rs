@@ -75,26 +75,19 @@ pub struct Status {
     /// Entries in the routing table for direct messages.
     pub routes: usize,
     /// When the newest stored backup of the cluster began, in milliseconds since the Unix epoch; null if none is recorded.
-    #[serde(default)]
     pub last_backup_ms: Option<u64>,
     /// The memory of this node against its limit; null if it has none.
-    #[serde(default)]
     pub memory: Option<MemoryUse>,
     /// The log on this node's disk.
-    #[serde(default)]
     pub log: Log,
     /// Seeds of this node that belong to another cluster. Any entry means that the cluster is split.
-    #[serde(default)]
     #[cfg_attr(test, schemars(with = "Vec<schema::ForeignSeed>"))]
     pub foreign_seeds: Vec<ForeignSeed>,
     /// The partitions with fewer replicas than the replication factor and the members allow. A replica counts once it has copied its history, and while its member is down.
-    #[serde(default)]
     pub under_replicated_partitions: Vec<u16>,
     /// By node name, the partitions whose history that node is still copying.
-    #[serde(default)]
     pub missing_history: BTreeMap<String, Vec<u16>>,
     /// Whether a replica on this node awaits history from a backup.
-    #[serde(default)]
     pub awaits_history: bool,
     /// With `nodes=all`: nodes that did not respond.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -124,7 +117,6 @@ pub struct Group {
     /// The node id of the leader, if one is known.
     pub leader: Option<String>,
     /// Whether a leader with a quorum has responded recently. If not, `leader` may still name the last leader.
-    #[serde(default = "nodes::assumed")]
     pub has_quorum: bool,
     /// Whether this node is the leader.
     pub leading: bool,
@@ -145,9 +137,8 @@ pub struct Group {
 }
 
 /// The contents of a replica of a partition, besides the messages in its log.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(default)]
 pub struct PartitionContents {
     /// Sessions with a connection.
     pub sessions_attached: usize,
@@ -182,9 +173,8 @@ pub struct Comparison {
 }
 
 /// Statistics of the log since the process started.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(default)]
 pub struct Log {
     /// A cumulative histogram: pairs of seconds, ascending, and the number of fsyncs that took at most that long.
     #[cfg_attr(test, schemars(with = "Vec<[f64; 2]>"))]

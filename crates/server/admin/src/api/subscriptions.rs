@@ -56,7 +56,6 @@ pub struct Subscription {
     /// The maximum QoS: 0, 1 or 2.
     pub qos: u8,
     /// Whether the subscription is suspended because the client has lost the permission for it. No messages are queued meanwhile.
-    #[serde(default)]
     pub resting: bool,
     /// The Subscription Identifier.
     pub id: Option<u32>,

@@ -34,7 +34,7 @@ pub(super) fn routes() -> Vec<Route> {
             )
             .parameter("name", "The user name in the tokens.")
             .response(200, "No node accepts these tokens any more, and all accept a token that is issued from now on.")
-            .response(409, "The table of revocations is full, or the cluster's data format is below 8.")
+            .response(409, "The table of revocations is full.")
             .response(503, "The node is starting, the control group has no leader, the nodes' clocks disagree, or not all scheduled messages were cancelled. Retrying is safe."),
         Route::delete("/users/{name}/revocation", lift)
             .scopes(&[Admin])

@@ -13,14 +13,13 @@ use futures::stream::{self, StreamExt as _};
 use magpie_access::Scope::Backend;
 use magpie_broker::{Away, Outcome, SubscriptionChange, WantedOptions};
 use magpie_codec::{QoS, ReasonCode, TopicFilter};
-use magpie_state::Version;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::clients::client_id;
 use super::devices::SessionPage;
 use crate::audit::Details;
-use crate::error::ApiError;
+use crate::error::{ApiError, CLUSTER_REFUSES};
 use crate::extract::{OptionalBody, Path};
 use crate::peer_query::{self, MissingNode, PeerQuery};
 use crate::route::Route;
@@ -42,7 +41,7 @@ pub(super) fn routes() -> Vec<Route> {
             .parameter("name", "The user name.")
             .parameter("filter", "The topic filter. It cannot be a shared subscription. `$queue/FILTER` joins no share group here.")
             .response(200, "The result for each session. Retrying is safe.")
-            .response(409, "This needs data format 3: see `magpie ctl upgrade`."),
+            .response(409, CLUSTER_REFUSES),
         Route::delete("/users/{name}/subscriptions/{filter}", end)
             .scopes(&[Backend])
             .audited("user.unsubscribe")
@@ -50,7 +49,7 @@ pub(super) fn routes() -> Vec<Route> {
             .parameter("name", "The user name.")
             .parameter("filter", "The topic filter. It cannot be a shared subscription. `$queue/FILTER` also leaves its share group.")
             .response(200, "The result for each session. Retrying is safe.")
-            .response(409, "This needs data format 3: see `magpie ctl upgrade`."),
+            .response(409, CLUSTER_REFUSES),
     ]
 }
 
@@ -170,13 +169,7 @@ async fn change_all(
     state: SharedState,
     query: ChangeSubscriptionQuery,
 ) -> Result<(Extension<Details>, Json<ChangeReport>), ApiError> {
-    let cluster = state.formed_cluster()?;
     let change = query.change()?;
-    if !cluster.allows(Version::SERVER_SUBSCRIPTIONS) {
-        return Err(ApiError::from(magpie_cluster::Error::Refused(
-            "this needs data format 3: see magpie ctl upgrade".to_owned(),
-        )));
-    }
     // In a task of its own, so that it completes even if the caller disconnects.
     let settling = tokio::spawn(settle_all(Arc::clone(&state), query, change));
     let report = settling.await;

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::page::Page;
 use crate::audit::Details;
-use crate::error::ApiError;
+use crate::error::{ApiError, CLUSTER_REFUSES};
 use crate::extract::{Body, Path, Query};
 use crate::route::Route;
 use crate::state::SharedState;
@@ -43,10 +43,7 @@ pub(super) fn routes() -> Vec<Route> {
             .doc("addUser", "Add a new user")
             .parameter("name", "The user name.")
             .response(201, "The user is added, and can connect to this node.")
-            .response(
-                409,
-                "The user exists, there are too many users, or the request needs a newer data format.",
-            )
+            .response(409, "The user exists, or there are too many users.")
             .response(500, "The password could not be hashed."),
         Route::put("/users/{name}", set)
             .scopes(&[Admin])
@@ -54,10 +51,7 @@ pub(super) fn routes() -> Vec<Route> {
             .doc("setUser", "Add or replace a user")
             .parameter("name", "The user name.")
             .response(204, "The user is set, and can connect to this node.")
-            .response(
-                409,
-                "There are too many users, or the request needs a newer data format.",
-            )
+            .response(409, "There are too many users.")
             .response(500, "The password could not be hashed."),
         Route::delete("/users/{name}", remove)
             .scopes(&[Admin])
@@ -101,7 +95,7 @@ pub(super) fn routes() -> Vec<Route> {
             .parameter("name", "The user name.")
             .response(204, "The limits are set.")
             .response(404, "There is no such user.")
-            .response(409, "This needs data format 3: see `magpie ctl upgrade`."),
+            .response(409, CLUSTER_REFUSES),
     ]
 }
 
@@ -146,7 +140,6 @@ pub struct User {
     /// Whether the user can authenticate with SCRAM-SHA-256.
     pub scram: bool,
     /// The limits that override the settings of the same names. 0 means unlimited.
-    #[serde(default)]
     #[cfg_attr(test, schemars(with = "schema::Limits"))]
     pub limits: Limits,
 }
@@ -159,10 +152,10 @@ pub struct NewUser {
     /// 1 to 1024 bytes. Either this, `password_hash` or `no_password` is required.
     #[cfg_attr(test, schemars(extend("format" = "password")))]
     pub password: Option<String>,
-    /// An argon2id hash in PHC format, instead of `password`. From data format 3 on, also a hash of Mosquitto or EMQX; some need format 4.
+    /// An argon2id hash in PHC format, or a hash of Mosquitto or EMQX, instead of `password`.
     #[cfg_attr(test, schemars(extend("format" = "password")))]
     pub password_hash: Option<String>,
-    /// Whether the user has no password. It cannot log in, and its limits apply to the clients whose certificates have its name. Needs data format 8.
+    /// Whether the user has no password. It cannot log in, and its limits apply to the clients whose certificates have its name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[cfg_attr(test, schemars(!skip_serializing_if))]
     pub no_password: bool,
@@ -473,7 +466,7 @@ pub(super) mod schema {
         /// Sessions of the user in the whole cluster.
         #[schemars(skip_serializing_if = "Option::is_none")]
         user_sessions_max: Option<u32>,
-        /// Whether the quotas of history rules do not apply to the user. It needs data format 8.
+        /// Whether the quotas of history rules do not apply to the user.
         #[schemars(default, skip_serializing_if = "std::ops::Not::not")]
         history_exempt: bool,
     }

@@ -76,10 +76,8 @@ function edit({ filter, for_s: period, bytes_max: budget, user_bytes_per_day: qu
     submit: async (given) => {
       // The request would replace that rule's limits, and might delete its history.
       if (isNew && (await ask('history-rules')).rules.some((rule) => rule.filter === given.filter)) throw new Error('This filter has a rule already. Edit that one.');
-      const body = { for_s: amountOf(given, 'period'), bytes_max: amountOf(given, 'budget') };
-      // A load balancer may choose a node of an older release, which refuses these fields.
-      if (amountOf(given, 'quota') !== quota) body.user_bytes_per_day = amountOf(given, 'quota');
-      if (given.qos0 !== qos0) body.qos0 = given.qos0;
+      const limits = { for_s: amountOf(given, 'period'), bytes_max: amountOf(given, 'budget') };
+      const body = { ...limits, user_bytes_per_day: amountOf(given, 'quota'), qos0: given.qos0 };
       return ask(one('history-rules', filter ?? given.filter), { method: 'PUT', body });
     },
   });

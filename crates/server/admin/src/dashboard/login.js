@@ -50,11 +50,7 @@ function askForKey(notice) {
  * @returns {Promise<Identity>}
  */
 async function identify(token) {
-  const found = await ask('whoami', { token, isLogin: true }).catch((error) => {
-    // Behind a load balancer, a node of 0.2.0 may answer. It accepts only the API token.
-    if (error.status === 404) return { name: null, scope: 'admin' };
-    throw error;
-  });
+  const found = await ask('whoami', { token, isLogin: true });
   if (SCOPES.includes(found.scope)) return found;
   throw Object.assign(new Error(`The key ${found.name} has the scope ${found.scope}. The dashboard needs read or admin.`), { status: 403 });
 }

@@ -69,7 +69,7 @@ export async function show(main, { signal }) {
 
   async function lookAtNodes() {
     try {
-      // A node has only some of the partitions. One that is starting, or runs 0.5.0, cannot report the others.
+      // A node has only some of the partitions. One that is starting cannot report the others.
       const status = await ask('status?nodes=all', { signal }).catch(() => ask('status', { signal }));
       // Afterwards, because a slow node delays the status, and rates need the time of their sample.
       const told = await ask('nodes', { signal });
@@ -137,9 +137,7 @@ function pointOf({ at_ms: start, clients, received, sent, dropped }, lengthMs) {
   return { at: start + lengthMs / 2, clients, received: received / seconds, sent: sent / seconds, dropped: dropped / seconds };
 }
 
-/** A node of 0.2.0 does not report it. */
 function lastBackup({ last_backup_ms: at }) {
-  if (at === undefined) return '';
   return at === null ? 'Last backup: none' : `Last backup: ${ago(at)} ago (${moment(at)})`;
 }
 

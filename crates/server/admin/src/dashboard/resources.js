@@ -38,7 +38,7 @@ export function resources(signal) {
 /**
  * @param {number | null | undefined} used
  * @param {number | null | undefined} limit
- * @param {Record<string, number> | null | undefined} parts A node without a limit, or of an older release, has none.
+ * @param {Record<string, number> | null | undefined} parts A node without a limit has none.
  */
 function memory(used, limit, parts) {
   const total = meter(used, limit, () => `${bytes(used)} of ${bytes(limit)}`);

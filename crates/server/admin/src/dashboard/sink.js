@@ -110,9 +110,8 @@ function settings(given, sink) {
     // The URL that is shown lacks its query.
     url: given.url === sink.url ? undefined : given.url.trim(),
     batch: Number(given.batch),
-    // A node of an earlier release does not know these two fields.
-    rate: given.rate || sink.rate ? Number(given.rate) : undefined,
-    qos0: given.qos0 === Boolean(sink.qos0) ? undefined : given.qos0,
+    rate: Number(given.rate),
+    qos0: given.qos0,
     bytes_max: amountOf(given, 'budget'),
     timeout_ms: given.timeout ? Math.round(given.timeout * 1000) : undefined,
     ca: given.ca.trim() || undefined,

@@ -9,7 +9,6 @@ use crate::state::State;
 /// The memory that a node uses, without the page cache. The parts are estimates, and add up to `used_bytes`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(default)]
 pub struct MemoryUse {
     /// The limit, from `memory_max`.
     pub limit_bytes: u64,

@@ -85,8 +85,8 @@ fn report_backups(cluster: &Cluster) {
     let backups = cluster.backups.status();
     gauge!("magpie_backup_pinned_checkpoints").set(backups.pinned as f64);
     gauge!("magpie_backup_spool_bytes").set(backups.spool_bytes as f64);
-    // An older data format cannot record backups, and 0 would claim that there are none.
-    if cluster.allows(magpie_state::Version::BACKUP_TIME) {
+    // Until the node knows its cluster, 0 would claim that there are no backups.
+    if cluster.is_member() {
         let last_s = backups.last_ms.unwrap_or(0) / 1000;
         gauge!("magpie_backup_last_timestamp_seconds").set(last_s as f64);
     }
@@ -341,7 +341,7 @@ fn describe_cluster() {
     );
     describe_gauge!(
         "magpie_backup_last_timestamp_seconds",
-        "When the newest stored backup of the cluster began, as Unix time; 0 if there is none. Needs data format 4."
+        "When the newest stored backup of the cluster began, as Unix time; 0 if there is none."
     );
     describe_gauge!(
         "magpie_members",

@@ -5,7 +5,7 @@ pub mod offline;
 use axum::Json;
 use axum::extract::State;
 use magpie_access::Scope::Admin;
-use magpie_access::{Change, Effect, Policy, Rule, RuleId};
+use magpie_access::{Effect, Policy, Rule, RuleId};
 use magpie_broker::{AnonymousAccess, Loser, Loss};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -58,15 +58,13 @@ pub struct AclPreview {
     /// The change removes the last rule: afterwards, everything is allowed.
     pub opens: bool,
     /// Anonymous clients can connect now, but not afterwards, because `allow_anonymous` is not set.
-    #[serde(default)]
     pub locks_out_anonymous: bool,
     /// The number of connected clients that were checked.
     pub connected: usize,
     /// How many of them would lose access.
     pub losing: usize,
-    /// How many of those would lose a subscription of a persistent session, and so its queued messages. Nodes before release 0.7.0 do not count them.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub losing_stored: Option<usize>,
+    /// How many of those would lose a subscription of a persistent session, and so its queued messages.
+    pub losing_stored: usize,
     /// Up to 100 of the clients that would lose access.
     pub clients: Vec<AffectedClient>,
     /// With `nodes=all`: the effect on offline sessions.
@@ -95,7 +93,6 @@ pub struct AffectedClient {
     /// The topic filter of the subscription that it would lose.
     pub filter: Option<String>,
     /// Whether its session is persistent.
-    #[serde(default)]
     pub persistent: bool,
 }
 
@@ -138,7 +135,7 @@ impl PeerQuery for PreviewQuery {
             locks_out_anonymous: !refuses(&now) && refuses(&then),
             connected: foresight.connected,
             losing: foresight.losing,
-            losing_stored: Some(foresight.losing_stored),
+            losing_stored: foresight.losing_stored,
             clients: foresight
                 .losers
                 .into_iter()
@@ -157,12 +154,6 @@ async fn show(
 ) -> Result<Json<AclPreview>, ApiError> {
     let add = super::rules_of(add)?;
     catch_up(&state).await;
-    for rule in add.iter().cloned() {
-        state
-            .formed_cluster()?
-            .access
-            .check_format(Change::AddRule { rule })?;
-    }
     let changes = PreviewQuery { add, remove };
     if !targets.is_all() {
         // Checked here too, or an invalid change would look like a failure of the other node.
@@ -171,28 +162,19 @@ async fn show(
             .await
             .map(Json);
     }
-    Ok(Json(of_cluster(&state, changes).await?.0))
+    Ok(Json(of_cluster(&state, changes).await?))
 }
 
-/// Previews a change for the clients of all nodes, and for the offline sessions. Also returns the names of the nodes whose clients
-/// are not in `losing_stored`, because they did not respond or run an older release.
+/// Previews a change for the clients of all nodes, and for the offline sessions.
 pub(in crate::api) async fn of_cluster(
     state: &state::State,
     changes: PreviewQuery,
-) -> Result<(AclPreview, Vec<String>), ApiError> {
+) -> Result<AclPreview, ApiError> {
     let (cluster, now) = (state.formed_cluster()?, state.policy()?);
     let (gathered, away) = tokio::join!(
         peer_query::all(cluster, &changes),
         offline::preview(cluster, &now, &changes, &[])
     );
-    let mut uncounted = Vec::from_iter(gathered.missing.iter().map(|it| it.node.clone()));
-    let mut losing_stored = 0;
-    for (node, preview) in &gathered.answers {
-        match preview.losing_stored {
-            Some(count) => losing_stored += count,
-            None => uncounted.push(node.clone()),
-        }
-    }
     // If no node accepted the change, running it here returns the reason.
     let mut answers = gathered.answers.into_iter().map(|(node, mut preview)| {
         for client in &mut preview.clients {
@@ -208,13 +190,13 @@ pub(in crate::api) async fn of_cluster(
         all.locks_out_anonymous |= preview.locks_out_anonymous;
         all.connected += preview.connected;
         all.losing += preview.losing;
+        all.losing_stored += preview.losing_stored;
         all.clients.extend(preview.clients);
     }
     all.clients.truncate(CLIENTS_MAX);
-    all.losing_stored = Some(losing_stored);
     all.away = Some(away);
     all.missing = Some(gathered.missing);
-    Ok((all, uncounted))
+    Ok(all)
 }
 
 impl From<Loser> for AffectedClient {

@@ -32,7 +32,7 @@ impl Forbidden {
         if change.only_allows(&plan.policy) || (change.add.is_empty() && change.remove.is_empty()) {
             return Ok(Self::default());
         }
-        let (preview, uncounted) = preview::of_cluster(plan.state, change.clone()).await?;
+        let preview = preview::of_cluster(plan.state, change.clone()).await?;
         let connected = preview.clients.into_iter().filter(|it| it.persistent);
         let examples = connected.filter_map(|it| {
             Some(AffectedSession {
@@ -42,10 +42,11 @@ impl Forbidden {
             })
         });
         let mut found = Self {
-            sessions: preview.losing_stored.unwrap_or_default(),
+            sessions: preview.losing_stored,
             examples: examples.collect(),
         };
-        let mut is_complete = preview.missing.is_none_or(|it| it.is_empty());
+        let uncounted = Vec::from_iter(preview.missing.into_iter().flatten().map(|it| it.node));
+        let mut is_complete = uncounted.is_empty();
         // The partitions know the persistent sessions of the nodes that have not counted them.
         let mut nodes = Vec::new();
         if !uncounted.is_empty() {
@@ -67,7 +68,7 @@ impl Forbidden {
                 INCOMPLETE.to_owned()
             } else {
                 let nodes = uncounted.join(", ");
-                format!("{INCOMPLETE}; these nodes do not respond or run an older release: {nodes}")
+                format!("{INCOMPLETE}; these nodes do not respond: {nodes}")
             });
         }
         Ok(found)

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use magpie_access::{Change, Policy};
 use magpie_broker::AnonymousAccess;
-use magpie_cluster::{Cluster, Error, NewSink, SinkUpdate};
-use magpie_state::control::{ControlCommand, Requirement};
-use magpie_state::{HistoryChange, HistoryRule, SinkStart, Version};
+use magpie_cluster::{Cluster, NewSink, SinkUpdate};
+use magpie_state::{HistoryChange, HistoryRule, SinkStart};
 use serde_json::Value;
 
 use super::document::{changed_fields, within};
@@ -116,20 +115,6 @@ impl<'a> Plan<'a> {
         Err(ApiError::bad_request(&what).field(section))
     }
 
-    /// Checks that the cluster's data format has what each step uses. The formats up to that of
-    /// `apply` itself are left to [`check`](Self::check), because a preview works without them.
-    pub(super) fn check_format(&self) -> Result<(), ApiError> {
-        let is_unmet = |it: &Requirement| {
-            it.version > Version::CONFIGURATION && !self.cluster.allows(it.version)
-        };
-        for (path, step) in self.steps.iter().chain(&self.removals) {
-            if let Some(unmet) = step.requirements(self.cluster).into_iter().find(is_unmet) {
-                return Err(within(path, Error::TooNew(unmet).into()));
-            }
-        }
-        Ok(())
-    }
-
     /// Adds a warning, unless it is known.
     pub(super) fn warn(&mut self, warning: String) {
         if !self.comparison.warnings.contains(&warning) {
@@ -172,9 +157,6 @@ impl<'a> Plan<'a> {
 
     /// The conditions that a preview does not have.
     async fn check(&self) -> Result<(), ApiError> {
-        if !self.steps.is_empty() && !self.cluster.allows(Version::CONFIGURATION) {
-            return Err(Error::TooNew(Requirement::CONFIGURATION).into());
-        }
         for difference in &self.comparison.differences {
             if let Some(risk) = &difference.risk
                 && difference.action != Action::Keep
@@ -198,22 +180,6 @@ impl<'a> Plan<'a> {
 }
 
 impl Step {
-    fn requirements(&self, cluster: &Cluster) -> Vec<Requirement> {
-        let command = match self {
-            Self::Access(change) => ControlCommand::Access(change.clone()),
-            Self::SetHistory(rule) => {
-                ControlCommand::History(history_rules::change_to(cluster, rule))
-            }
-            // Settings and sinks are checked when they are compared.
-            Self::Settings(_)
-            | Self::AddSink(_)
-            | Self::UpdateSink(..)
-            | Self::RemoveSink(_)
-            | Self::RemoveHistory(_) => return Vec::new(),
-        };
-        command.requirements()
-    }
-
     /// Returns the warnings about the result.
     async fn commit(self, state: &SharedState) -> Result<Vec<String>, ApiError> {
         let cluster = state.formed_cluster()?;

@@ -41,8 +41,7 @@ pub(super) async fn compare(plan: &mut Plan<'_>, wanted: &Section) -> Result<(),
         ..SettingsChange::default()
     };
     for changed in tried.changes {
-        let upgrade = settings::awaited_upgrade(plan.cluster, &changed);
-        for warning in changed.lockout.iter().chain(&upgrade) {
+        if let Some(warning) = &changed.lockout {
             plan.warn(format!("settings: {warning}"));
         }
         let action = match wanted.get(&changed.name) {

@@ -1,10 +1,8 @@
 //! Validates a change of settings, and finds its consequences. It changes nothing.
 
 use axum::http::StatusCode;
-use magpie_cluster::{Cluster, Error, SharedSettings};
+use magpie_cluster::{Cluster, SharedSettings};
 use magpie_codec::TopicFilter;
-use magpie_state::Version;
-use magpie_state::control::Requirement;
 use serde_json::json;
 
 use super::{Changed, SettingsChange, SettingsChanged, Source, lockout};
@@ -40,9 +38,6 @@ impl Plan {
         {
             return Err(invalid(name, why));
         }
-        if !view.is_supported && next != *view.stored {
-            return Err(Error::TooNew(Requirement::SHARED_SETTINGS).into());
-        }
         let mut changes = Vec::new();
         let mut warnings = Vec::new();
         for SettingDefinition { name, default, .. } in catalog.definitions() {
@@ -62,7 +57,6 @@ impl Plan {
             } else if change.from_source == change.source {
                 continue;
             }
-            warnings.extend(awaited_upgrade(cluster, &change));
             warnings.extend(
                 of_files(cluster, &next, name, &change.to)
                     .into_iter()
@@ -75,22 +69,6 @@ impl Plan {
             result: SettingsChanged { changes, warnings },
         })
     }
-}
-
-/// A warning if the new value has no effect in the cluster's data format.
-pub(in crate::api) fn awaited_upgrade(
-    cluster: &Cluster,
-    Changed { name, to, .. }: &Changed,
-) -> Option<String> {
-    let needed = match name.as_str() {
-        "cluster.connection_events" if *to == true => Version::CONNECTION_EVENTS,
-        _ => return None,
-    };
-    (!cluster.allows(needed)).then(|| {
-        format!(
-            "{name} has no effect yet, because it needs data format {needed}: run `magpie ctl upgrade` once all nodes have this release"
-        )
-    })
 }
 
 fn edited(

@@ -25,7 +25,7 @@ pub struct SinkSettings {
     /// The topic for messages that the receiver rejects; by default `$events/dead-letters/NAME`. It cannot be changed later.
     pub dead_letter_topic: Option<String>,
     /// Also sends the QoS 0 messages, which are stored at most once. False for a new sink by
-    /// default. It needs data format 8.
+    /// default.
     pub qos0: Option<bool>,
     /// `http://...`, `https://...`, `kafka://HOST:PORT,.../TOPIC`, `mqtt://HOST:PORT,...` or `mqtts://HOST:PORT,...`.
     pub url: Option<String>,
@@ -64,10 +64,10 @@ pub struct SinkSettings {
     /// MQTT: `5`, `3.1.1`, or `auto` (the default), which uses 3.1.1 if the broker refuses 5.
     #[cfg_attr(test, schemars(with = "Option<String>"))]
     pub mqtt_version: Option<MqttVersion>,
-    /// The most messages a second on each connection; 0 removes the limit. It needs data format 6.
+    /// The most messages a second on each connection; 0 removes the limit.
     pub rate: Option<u32>,
     /// 100 rejections in a row pause the sink only if they concern this many senders, at most 255;
-    /// 0 removes the condition. It needs data format 7.
+    /// 0 removes the condition.
     pub pause_senders: Option<u8>,
     /// The timeout of one attempt: 100 to 120,000 milliseconds, by default 15,000.
     pub timeout_ms: Option<u32>,

@@ -22,7 +22,7 @@ const SESSIONS_MAX: usize = 100_000;
 pub(crate) struct OfflinePreviewQuery {
     changes: PreviewQuery,
     partitions: Vec<u16>,
-    /// Selects the sessions that are connected to the nodes with these ids instead. Since release 0.7.0.
+    /// Selects the sessions that are connected to the nodes with these ids instead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     connected_to: Vec<u64>,
 }
