@@ -1,6 +1,7 @@
 //! Rows with named fields: the records of a CSV file under its header, or the objects of a JSON document.
 
 use anyhow::bail;
+use csv_core::{ReadFieldResult, ReaderBuilder, Terminator};
 use serde_json::Value;
 
 use super::Place;
@@ -157,50 +158,46 @@ fn column(name: &str) -> String {
 }
 
 /// Splits CSV (RFC 4180) into records, each with its first line number. Spaces around a field count only within quotation marks.
+///
+/// The parser reads one field at a time, because the reader of whole records can only trim all
+/// fields or none, which would change a quoted password, and it accepts an unclosed quotation mark.
 fn records(text: &str, separator: char) -> anyhow::Result<Vec<(usize, Vec<String>)>> {
+    let mut parser = ReaderBuilder::new()
+        .delimiter(separator as u8)
+        .terminator(Terminator::Any(b'\n'))
+        .build();
+    // With a final line break, only an unclosed quotation mark leaves a field unfinished.
+    let text = format!("{text}\n");
+    let mut buffer = vec![0; text.len()];
+    let mut rest = text.as_str();
     let mut records = Vec::new();
     let mut record = Vec::new();
-    let mut field = String::new();
-    let (mut line, mut begun_in) = (1, 1);
-    // `Some` in a quoted field: whether the closing quotation mark was seen.
-    let mut quoted = None;
-    let value = |field: &str, quoted: Option<bool>| match quoted {
-        Some(_) => field.to_owned(),
-        None => field.trim().to_owned(),
-    };
-    let mut letters = text.chars().peekable();
-    while let Some(letter) = letters.next() {
-        line += usize::from(letter == '\n');
-        match (letter, quoted) {
-            ('"', Some(false)) if letters.peek() == Some(&'"') => {
-                letters.next();
-                field.push('"');
-            }
-            ('"', Some(false)) => quoted = Some(true),
-            (_, Some(false)) => field.push(letter),
-            ('"', None) if field.trim().is_empty() => {
-                field.clear();
-                quoted = Some(false);
-            }
-            ('\n', _) => {
-                record.push(value(&field, quoted));
-                records.push((begun_in, std::mem::take(&mut record)));
-                (field, quoted, begun_in) = (String::new(), None, line);
-            }
-            _ if letter == separator => {
-                record.push(value(&field, quoted));
-                (field, quoted) = (String::new(), None);
-            }
-            (_, Some(true)) if letter.is_whitespace() => {}
-            _ => field.push(letter),
+    let is_padding = |it: char| it.is_whitespace() && it != separator;
+    let mut line = 1;
+    let mut first_line = 1;
+    loop {
+        let field =
+            rest.trim_start_matches(|it: char| is_padding(it) && (it != '\n' || record.is_empty()));
+        line += rest[..rest.len() - field.len()].matches('\n').count();
+        if record.is_empty() {
+            first_line = line;
         }
+        let (result, read, written) = parser.read_field(field.as_bytes(), &mut buffer);
+        let is_last = match result {
+            ReadFieldResult::Field { record_end } => record_end,
+            ReadFieldResult::End => return Ok(records),
+            _ => bail!("line {first_line} has a quotation mark that is not closed"),
+        };
+        // The last byte that was read ends the field.
+        let raw = &field[..read - 1];
+        let padding = raw.len() - raw.trim_end().len();
+        record.push(String::from_utf8_lossy(&buffer[..written - padding]).into_owned());
+        if is_last {
+            records.push((first_line, std::mem::take(&mut record)));
+        }
+        line += field[..read].matches('\n').count();
+        rest = &field[read..];
     }
-    if quoted == Some(false) {
-        bail!("line {begun_in} has a quotation mark that is not closed");
-    }
-    record.push(value(&field, quoted));
-    records.push((begun_in, record));
-    Ok(records)
 }
 
 #[cfg(test)]
@@ -258,6 +255,14 @@ mod tests {
                 "{error}"
             );
         }
+    }
+
+    #[test]
+    fn a_row_is_named_by_its_first_line() {
+        let text = "\nuser_id,password\n\n \nann,\"a\nb\"\n\nben,\n";
+        let rows = from_csv(text, HEADER).unwrap().unwrap();
+        let places = Vec::from_iter(rows.iter().map(|row| row.place));
+        assert_eq!(places, [Place::Line(5), Place::Line(8)]);
     }
 
     #[test]
