@@ -20,7 +20,7 @@ use crate::state::State;
 pub(crate) trait PeerQuery: Serialize + DeserializeOwned + Send + Sync {
     /// The name on the wire. A query whose meaning changes needs a new one.
     const KIND: &'static str;
-    /// Whether it concerns the node itself, so that [`all`] also asks one that serves no clients.
+    /// Whether it concerns the node itself, so that it is also sent to and from nodes that serve no clients.
     const IS_ABOUT_NODE: bool = false;
     /// How long [`one`] waits for a reachable node.
     const WITHIN: Duration = NodeQueries::ANSWER_WITHIN;

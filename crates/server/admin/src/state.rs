@@ -114,7 +114,16 @@ impl State {
             .ok_or_else(|| ApiError::unavailable(&STARTING))
     }
 
-    /// The cluster. Fails until this node is a member.
+    /// The cluster, for the administration of its members. Fails until this node is one of them.
+    ///
+    /// Below the floor of the data format, only the control plane and the Raft groups run. So the
+    /// caller must use neither the data path nor [`Cluster::partitions`].
+    pub(crate) fn member_cluster(&self) -> Result<&Cluster, ApiError> {
+        let cluster = self.cluster.get().filter(|it| it.is_member());
+        cluster.ok_or_else(|| self.why_waiting())
+    }
+
+    /// The cluster with its data path. Fails as [`node`](Self::node) does.
     pub(crate) fn formed_cluster(&self) -> Result<&Cluster, ApiError> {
         self.node()?;
         self.cluster()
@@ -131,7 +140,7 @@ impl State {
         Ok(cluster)
     }
 
-    /// Fails until this node is a member of a cluster.
+    /// Fails until the broker runs.
     pub(crate) fn catalog(&self) -> Result<&dyn SettingsCatalog, ApiError> {
         let catalog = self
             .catalog
@@ -140,11 +149,18 @@ impl State {
         Ok(&**catalog)
     }
 
-    /// The broker. Fails until this node is a member of a cluster.
+    /// The broker. Fails until this node is a member of a cluster that has reached the floor.
     pub(crate) fn node(&self) -> Result<&Node, ApiError> {
-        self.node
-            .get()
-            .ok_or_else(|| ApiError::unavailable(&"the node is not part of a cluster yet"))
+        self.node.get().ok_or_else(|| self.why_waiting())
+    }
+
+    /// The error of a request that comes before the node has started what it needs.
+    fn why_waiting(&self) -> ApiError {
+        let cluster = self.cluster.get();
+        match cluster.and_then(|it| it.formats.floor_objection()) {
+            Some(objection) => ApiError::unavailable(&objection),
+            None => ApiError::unavailable(&"the node is not part of a cluster yet"),
+        }
     }
 
     /// The current users, ACL rules and bans. A node that is still joining has none, and must not say so.

@@ -109,10 +109,15 @@ impl Credential {
                 None => Ok(None),
             };
         }
-        match access.state.policy() {
-            Ok(policy) if policy.tables().api_keys().next().is_some() => Err(Refusal::Token),
-            _ => Err(Refusal::Closed),
-        }
+        let has_keys = access.state.member_cluster().is_ok_and(|cluster| {
+            let policy = Arc::clone(&cluster.access.policy().borrow());
+            policy.tables().api_keys().next().is_some()
+        });
+        Err(if has_keys {
+            Refusal::Token
+        } else {
+            Refusal::Closed
+        })
     }
 
     async fn find_key(&self) -> Result<Arc<ApiKey>, Refusal> {

@@ -62,7 +62,6 @@ impl PeerQuery for AlarmsQuery {
             &Counts::of(&state.metrics.render(), &status.groups),
             now_ms / 1000,
         );
-        alarms.extend(of_sinks(state.cluster()?, &status).await);
         let policy = state.cluster()?.access.policy().borrow().clone();
         alarms.extend(
             policy
@@ -72,7 +71,6 @@ impl PeerQuery for AlarmsQuery {
         );
         alarms.extend(of_access_limits(policy.tables()));
         alarms.extend(protection::alarm(state, state.cluster()?));
-        alarms.extend(of_history(state.cluster()?));
         alarms.extend(MemoryUse::of(state).and_then(|it| of_memory(&status.node_name, &it)));
         let unfit = state.cluster()?.budget.unfit_replicas();
         alarms.extend(of_unfit_replicas(&status.node_name, unfit));
@@ -89,6 +87,8 @@ impl PeerQuery for AlarmsQuery {
             ));
         }
         if let Ok(node) = state.node() {
+            alarms.extend(of_sinks(node.cluster(), &status).await);
+            alarms.extend(of_history(node.cluster()));
             alarms.extend(of_stalled_members(
                 &status.node_name,
                 &node.stalled_members(),
@@ -116,7 +116,7 @@ impl PeerQuery for SettingsQuery {
 }
 
 async fn show(State(state): State<SharedState>) -> Result<Json<AlarmList>, ApiError> {
-    // A node that waits for a cluster has no peers to query, but has alarms of its own.
+    // A node that waits for a cluster, or for the floor, reports only its own alarms.
     let (mut alarms, missing) = match state.node() {
         Err(_) => (AlarmsQuery {}.answer(&state).await?, Vec::new()),
         Ok(_) => {

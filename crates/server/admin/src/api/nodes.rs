@@ -180,7 +180,7 @@ async fn remove(
     Path(id): Path<String>,
     Query(RemoveOptions { force }): Query<RemoveOptions>,
 ) -> Result<(Extension<Details>, StatusCode), ApiError> {
-    let cluster = state.formed_cluster()?;
+    let cluster = state.member_cluster()?;
     let member = find(cluster, &id)?;
     if member.state != "down" {
         let what = format!(

@@ -197,7 +197,7 @@ async fn show(
 ) -> Result<Json<Status>, ApiError> {
     let mut status = target::ask(&state, targets.node.as_deref(), StatusQuery {}).await?;
     if targets.is_all() {
-        let gathered = peer_query::all(state.formed_cluster()?, &StatusQuery {}).await;
+        let gathered = peer_query::all(state.member_cluster()?, &StatusQuery {}).await;
         status.missing = Some(gathered.missing);
         for (_, other) in gathered.answers {
             if other.node_id != status.node_id {

@@ -120,7 +120,11 @@ pub(super) async fn ask<Q: PeerQuery>(
     let Some(node) = node else {
         return query.answer(state).await;
     };
-    let cluster = state.formed_cluster()?;
+    let cluster = if Q::IS_ABOUT_NODE {
+        state.member_cluster()?
+    } else {
+        state.formed_cluster()?
+    };
     let member = nodes::find(cluster, node).map_err(|error| error.field("node"))?;
     if member.this {
         return query.answer(state).await;

@@ -58,20 +58,20 @@ pub struct BlockingNode {
 
 async fn show(State(state): State<SharedState>) -> Result<Json<Upgrade>, ApiError> {
     Ok(Json(
-        state.formed_cluster()?.formats.upgrade_status().into(),
+        state.member_cluster()?.formats.upgrade_status().into(),
     ))
 }
 
 async fn begin(State(state): State<SharedState>) -> Result<Json<Upgrade>, ApiError> {
     Ok(Json(
-        state.formed_cluster()?.formats.upgrade().await?.into(),
+        state.member_cluster()?.formats.upgrade().await?.into(),
     ))
 }
 
 async fn cancel(State(state): State<SharedState>) -> Result<Json<Upgrade>, ApiError> {
     Ok(Json(
         state
-            .formed_cluster()?
+            .member_cluster()?
             .formats
             .cancel_upgrade()
             .await?
