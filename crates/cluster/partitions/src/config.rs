@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use magpie_clock::Clock;
+use magpie_config::Section as _;
 use magpie_failpoint::Size;
 use magpie_rpc::{NodeTls, TlsError, TlsFiles};
 use magpie_state::control::{Settings, Zones};
@@ -98,9 +99,6 @@ pub struct Config {
 
 /// A smaller buffer would not hold a full batch.
 const BUFFER_BYTES_MIN: usize = 512 << 10;
-
-/// A smaller outbox could block Will Messages and session ends forever.
-const OUTBOX_BYTES_MIN: u64 = 64 << 10;
 
 /// An error or a warning about one setting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -298,17 +296,11 @@ impl Config {
             problem(error.key, &error.problem);
         }
         push::check(self, &mut problem);
-        if !(1..=MembershipLimits::USER_MAX).contains(&settings.user_memberships_max) {
-            problem("user_memberships_max", "must be 1 to 25000");
+        for (key, text) in settings.out_of_bounds() {
+            problem(key, text);
         }
-        for (key, time) in [
-            ("erase_within", settings.erase_within),
-            ("history.expire_within", settings.expire_within),
-            ("delay_max", settings.delay_max),
-        ] {
-            if time < Duration::from_secs(1) {
-                problem(key, "must be at least 1s");
-            }
+        if settings.expire_within < Duration::from_secs(1) {
+            problem("history.expire_within", "must be at least 1s");
         }
         if !(Duration::from_millis(10)..=Duration::from_secs(60)).contains(&settings.will_wait) {
             problem("will_wait", "must be 10ms to 1m");
@@ -349,21 +341,6 @@ impl Config {
                 .contains(&self.verify_every)
         {
             problem("history.verify_every", "must be 0s, or 1s to 366d");
-        }
-        if settings.membership_routes_max == 0 {
-            problem("membership_routes_max", "must be at least 1");
-        }
-        if settings.share_window == 0 {
-            problem("share_window", "must be at least 1");
-        }
-        if settings.qos0_buffer_bytes.as_u64() < 4 << 10 {
-            problem("qos0_buffer_bytes", "must be at least 4KiB");
-        }
-        if settings.outbox_bytes_max.as_u64() < OUTBOX_BYTES_MIN {
-            problem(
-                "outbox_bytes_max",
-                "must be at least 64KiB; this limit cannot be disabled",
-            );
         }
         if settings.retention.len() > RETENTION_RULES_MAX {
             problem("retention", "has too many rules: at most 64");

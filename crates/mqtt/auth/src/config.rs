@@ -8,96 +8,131 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::NameSource;
 
-/// Client authentication. Users, ACL rules and bans are set for the whole cluster, with `magpie ctl`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct AuthConfig {
-    /// The authenticators to try, in this order, until one knows the client: `certificate`, `jwt`, `users`, `http`. Those that are not configured
-    /// are skipped. Default all, in this order.
-    #[serde(deserialize_with = "list")]
-    pub order: Vec<Kind>,
-    /// Concurrent password checks, each with its own thread and 19 MiB, and as many token checks; 0 means one per CPU. Not a setting: a low memory limit reduces it.
-    #[serde(skip)]
-    pub password_threads: usize,
-    /// Queued password checks, and as many token checks; further clients are refused with 0x89. Not a setting: only tests change it.
-    #[serde(skip)]
-    pub password_queue: usize,
-    /// How long a successful password check is cached after the user's last client has disconnected. Only a keyed hash is kept, in memory; a changed
-    /// password takes effect at once. 0s disables the cache and its sharing. Default 10m.
-    #[serde(with = "humantime_serde")]
-    pub password_memory: Duration,
-    /// When nodes share that cache, so that clients reconnect quickly after a failover: `tls` (only if TLS between nodes is required), `always` or
-    /// `never`. Default tls.
-    pub password_sharing: Sharing,
-    /// Whether a client id must be `USER-DEVICE`: the user name, a hyphen, and a text without a
-    /// hyphen. No user can then occupy another's client id. Other ids are refused with 0x85, except
-    /// an empty one and those of superusers. Default false.
-    pub bind_client_ids: bool,
-    /// Whether a client that is authenticated by its certificate must use the certificate's name as
-    /// its client id. Other ids, and an empty one, are refused with 0x85. Such a client is exempt from
-    /// `bind_client_ids`, and replaces a session that another user has opened with its id. Default false.
-    pub certificate_client_id: bool,
-    /// Which name in a client certificate (mTLS) is the user name: `cn`, `dns`, `uri` or `email`; the first of its kind. It replaces the user name
-    /// in CONNECT, and no password is required. Default off.
-    pub certificate_name: Option<NameSource>,
-    /// File with the shared secret of HS256 tokens, at least 32 bytes. Reloaded by `magpie ctl reload` or SIGHUP. Default off.
-    pub jwt_secret_file: Option<PathBuf>,
-    /// File with a second HS256 secret that is also accepted, for a rotation without downtime. If the file is absent or empty, there is no second
-    /// secret. Reloaded by `magpie ctl reload` or SIGHUP. Default off.
-    pub second_jwt_secret_file: Option<PathBuf>,
-    /// PEM file with the public key or certificate that verifies tokens: RSA of at least 2048 bits (RS256 to RS512, PS256 to PS512), P-256 (ES256),
-    /// P-384 (ES384) or Ed25519 (EdDSA). Reloaded when it changes. Default off.
-    pub jwt_public_key_file: Option<PathBuf>,
-    /// File or URL (`https://...`) of the public keys that verify tokens: a JSON Web Key Set (JWKS), or a map of certificates as Firebase publishes
-    /// it. A map of certificates requires `jwt_issuer` and `jwt_audience`. A file is reloaded when it changes, a URL every 10 minutes. Default off.
-    pub jwks: Option<String>,
-    /// The accepted issuer (`iss`) of tokens, or a list of them. In an environment variable, separate URLs with commas. Default any.
-    #[serde(deserialize_with = "issuers")]
-    pub jwt_issuer: Vec<String>,
-    /// The accepted audiences (`aud`) of tokens; for Amazon Cognito, the app client ids. Without it, every token that names an audience is
-    /// refused. Default none.
-    #[serde(deserialize_with = "list")]
-    pub jwt_audience: Vec<String>,
-    /// The claim with the user name. Default sub.
-    pub jwt_username_claim: String,
-    /// The claim with the only client id that may use the token. Default none: any client id.
-    pub jwt_client_id_claim: Option<String>,
-    /// The claim with the client's ACL rules: a list of `{"permission": "allow", "action": "publish", "topic": "a/%u/#"}`. Default acl.
-    pub jwt_acl_claim: String,
-    /// The claim with the client's automatic subscriptions: a list of topic filters, or of `{"filter": "a/%u/#", "qos": 1}`. Default subscriptions.
-    pub jwt_subscriptions_claim: String,
-    /// The claim with the client's limits, which replace the configured ones. Default limits.
-    pub jwt_limits_claim: String,
-    /// The claim that, if `true`, exempts the client from all ACL rules. Default none.
-    pub jwt_superuser_claim: Option<String>,
-    /// Whether tokens without an expiry time (`exp`) are refused. Default true.
-    pub jwt_require_expiry: bool,
-    /// The longest lifetime of a token, from `iat` to `exp`. A token with a longer one, or without
-    /// these claims, is refused. Revocations of tokens then end after this time, and are otherwise
-    /// kept for good. 0s means no limit. Default 0s.
-    #[serde(with = "humantime_serde")]
-    pub jwt_lifetime_max: Duration,
-    /// The clock skew that is tolerated for `exp` and `nbf`. Default 5s.
-    #[serde(with = "humantime_serde")]
-    pub jwt_leeway: Duration,
-    /// URL (`http://` or `https://`) of the HTTP authenticator, which decides about each client. Default off.
-    pub http_url: Option<String>,
-    /// File with a bearer token that is sent to the HTTP authenticator in the `Authorization` header. Reloaded by `magpie ctl reload` or SIGHUP. Default off.
-    pub http_token_file: Option<PathBuf>,
-    /// The timeout of a request to the HTTP authenticator; after it the client is refused (0x88). Default 3s.
-    #[serde(with = "humantime_serde")]
-    pub http_timeout: Duration,
-    /// The most concurrent requests to the HTTP authenticator. Default 64.
-    pub http_concurrency: usize,
-    /// Queued requests to the HTTP authenticator; further clients are refused with 0x89. Not a setting: only tests change it.
-    #[serde(skip)]
-    pub http_queue: usize,
-    /// How long a response of the HTTP authenticator is cached for the same client id, user name, password and address. 0s disables the cache.
-    /// Default 10s.
-    #[serde(with = "humantime_serde")]
-    pub http_cache: Duration,
-    /// PEM file with the CA certificates that verify the HTTP authenticator and the URL of the key set. Reloaded when it changes. Default the system's CA certificates.
-    pub ca_file: Option<PathBuf>,
+/// The loss that a shorter `jwt_lifetime_max` causes.
+const REVOCATIONS: &str = "revocations of tokens end sooner, and each that ends refuses the older tokens of all users, also if the limit is raised again";
+
+magpie_config::settings! {
+    section = "auth";
+
+    /// Client authentication. Users, ACL rules and bans are set for the whole cluster, with `magpie ctl`.
+    #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(deny_unknown_fields, default)]
+    pub struct AuthConfig {
+        /// The authenticators to try, in this order, until one knows the client: `certificate`, `jwt`, `users`, `http`. Those that are not configured
+        /// are skipped.
+        #[serde(deserialize_with = "list")]
+        #[setting(Local, visibility = Public)]
+        pub order: Vec<Kind> = vec![Kind::Certificate, Kind::Jwt, Kind::Users, Kind::Http],
+        /// Concurrent password checks, each with its own thread and 19 MiB, and as many token checks; 0 means one per CPU. Not a setting: a low memory limit reduces it.
+        #[serde(skip)]
+        pub password_threads: usize = 0,
+        /// Queued password checks, and as many token checks; further clients are refused with 0x89. Not a setting: only tests change it.
+        #[serde(skip)]
+        pub password_queue: usize = 1024,
+        /// How long a successful password check is cached after the user's last client has disconnected. Only a keyed hash is kept, in memory; a changed
+        /// password takes effect at once. 0s disables the cache and its sharing.
+        #[serde(with = "humantime_serde")]
+        #[setting(Local)]
+        pub password_memory: Duration = Duration::from_secs(600),
+        /// When nodes share that cache, so that clients reconnect quickly after a failover: `tls` (only if TLS between nodes is required), `always` or
+        /// `never`.
+        #[setting(Local, visibility = Public)]
+        pub password_sharing: Sharing = Sharing::Tls,
+        /// Whether a client id must be `USER-DEVICE`: the user name, a hyphen, and a text without a
+        /// hyphen. No user can then occupy another's client id. Other ids are refused with 0x85, except
+        /// an empty one and those of superusers.
+        #[setting(ClusterWide)]
+        pub bind_client_ids: bool = false,
+        /// Whether a client that is authenticated by its certificate must use the certificate's name as
+        /// its client id. Other ids, and an empty one, are refused with 0x85. Such a client is exempt from
+        /// `bind_client_ids`, and replaces a session that another user has opened with its id.
+        #[setting(ClusterWide)]
+        pub certificate_client_id: bool = false,
+        /// Which name in a client certificate (mTLS) is the user name: `cn`, `dns`, `uri` or `email`; the first of its kind. It replaces the user name
+        /// in CONNECT, and no password is required.
+        #[setting(Local, visibility = Public)]
+        pub certificate_name: Option<NameSource> = None,
+        /// File with the shared secret of HS256 tokens, at least 32 bytes. Reloaded by `magpie ctl reload` or SIGHUP.
+        #[setting(Local)]
+        pub jwt_secret_file: Option<PathBuf> = None,
+        /// File with a second HS256 secret that is also accepted, for a rotation without downtime. If the file is absent or empty, there is no second
+        /// secret. Reloaded by `magpie ctl reload` or SIGHUP.
+        #[setting(Local)]
+        pub second_jwt_secret_file: Option<PathBuf> = None,
+        /// PEM file with the public key or certificate that verifies tokens: RSA of at least 2048 bits (RS256 to RS512, PS256 to PS512), P-256 (ES256),
+        /// P-384 (ES384) or Ed25519 (EdDSA). Reloaded when it changes.
+        #[setting(Local)]
+        pub jwt_public_key_file: Option<PathBuf> = None,
+        /// File or URL (`https://...`) of the public keys that verify tokens: a JSON Web Key Set (JWKS), or a map of certificates as Firebase publishes
+        /// it. A map of certificates requires `jwt_issuer` and `jwt_audience`. A file is reloaded when it changes, a URL every 10 minutes.
+        #[setting(Local, visibility = Url)]
+        pub jwks: Option<String> = None,
+        /// The accepted issuer (`iss`) of tokens, or a list of them. In an environment variable, separate URLs with commas.
+        #[serde(deserialize_with = "issuers")]
+        #[setting(Local, visibility = Public)]
+        pub jwt_issuer: Vec<String> = Vec::new(),
+        /// The accepted audiences (`aud`) of tokens; for Amazon Cognito, the app client ids. Without it, every token that names an audience is
+        /// refused.
+        #[serde(deserialize_with = "list")]
+        #[setting(Local, visibility = Public)]
+        pub jwt_audience: Vec<String> = Vec::new(),
+        /// The claim with the user name.
+        #[setting(Local, visibility = Public)]
+        pub jwt_username_claim: String = "sub".to_owned(),
+        /// The claim with the only client id that may use the token.
+        #[setting(Local, visibility = Public)]
+        pub jwt_client_id_claim: Option<String> = None,
+        /// The claim with the client's ACL rules: a list of `{"permission": "allow", "action": "publish", "topic": "a/%u/#"}`.
+        #[setting(Local, visibility = Public)]
+        pub jwt_acl_claim: String = "acl".to_owned(),
+        /// The claim with the client's automatic subscriptions: a list of topic filters, or of `{"filter": "a/%u/#", "qos": 1}`.
+        #[setting(Local, visibility = Public)]
+        pub jwt_subscriptions_claim: String = "subscriptions".to_owned(),
+        /// The claim with the client's limits, which replace the configured ones.
+        #[setting(Local, visibility = Public)]
+        pub jwt_limits_claim: String = "limits".to_owned(),
+        /// The claim that, if `true`, exempts the client from all ACL rules.
+        #[setting(Local, visibility = Public)]
+        pub jwt_superuser_claim: Option<String> = None,
+        /// Whether tokens without an expiry time (`exp`) are refused.
+        #[setting(Local)]
+        pub jwt_require_expiry: bool = true,
+        /// The longest lifetime of a token, from `iat` to `exp`. A token with a longer one, or without
+        /// these claims, is refused. Revocations of tokens then end after this time, and are otherwise
+        /// kept for good. 0s means no limit.
+        #[serde(with = "humantime_serde")]
+        #[setting(ClusterWide, risk = Limiting(REVOCATIONS))]
+        pub jwt_lifetime_max: Duration = Duration::ZERO,
+        /// The clock skew that is tolerated for `exp` and `nbf`.
+        #[serde(with = "humantime_serde")]
+        #[setting(Local)]
+        pub jwt_leeway: Duration = Duration::from_secs(5),
+        /// URL (`http://` or `https://`) of the HTTP authenticator, which decides about each client.
+        #[setting(Local, visibility = Url)]
+        pub http_url: Option<String> = None,
+        /// File with a bearer token that is sent to the HTTP authenticator in the `Authorization` header. Reloaded by `magpie ctl reload` or SIGHUP.
+        #[setting(Local)]
+        pub http_token_file: Option<PathBuf> = None,
+        /// The timeout of a request to the HTTP authenticator; after it the client is refused (0x88).
+        #[serde(with = "humantime_serde")]
+        #[setting(Local)]
+        #[bounds(Duration::from_nanos(1).., "must be more than 0s")]
+        pub http_timeout: Duration = Duration::from_secs(3),
+        /// The most concurrent requests to the HTTP authenticator.
+        #[setting(Local)]
+        #[bounds(1.., "must be at least 1")]
+        pub http_concurrency: usize = 64,
+        /// Queued requests to the HTTP authenticator; further clients are refused with 0x89. Not a setting: only tests change it.
+        #[serde(skip)]
+        pub http_queue: usize = 1024,
+        /// How long a response of the HTTP authenticator is cached for the same client id, user name, password and address. 0s disables the cache.
+        #[serde(with = "humantime_serde")]
+        #[setting(Local)]
+        pub http_cache: Duration = Duration::from_secs(10),
+        /// PEM file with the CA certificates that verify the HTTP authenticator and the URL of the key set. Reloaded when it changes.
+        #[setting(Local)]
+        pub ca_file: Option<PathBuf> = None,
+    }
 }
 
 /// An authenticator.
@@ -133,45 +168,8 @@ impl Kinds {
     }
 }
 
-impl Default for AuthConfig {
-    fn default() -> Self {
-        Self {
-            order: vec![Kind::Certificate, Kind::Jwt, Kind::Users, Kind::Http],
-            password_threads: 0,
-            password_queue: 1024,
-            password_memory: Duration::from_secs(600),
-            password_sharing: Sharing::Tls,
-            bind_client_ids: false,
-            certificate_client_id: false,
-            certificate_name: None,
-            jwt_secret_file: None,
-            second_jwt_secret_file: None,
-            jwt_public_key_file: None,
-            jwks: None,
-            jwt_issuer: Vec::new(),
-            jwt_audience: Vec::new(),
-            jwt_username_claim: "sub".to_owned(),
-            jwt_client_id_claim: None,
-            jwt_acl_claim: "acl".to_owned(),
-            jwt_subscriptions_claim: "subscriptions".to_owned(),
-            jwt_limits_claim: "limits".to_owned(),
-            jwt_superuser_claim: None,
-            jwt_require_expiry: true,
-            jwt_lifetime_max: Duration::ZERO,
-            jwt_leeway: Duration::from_secs(5),
-            http_url: None,
-            http_token_file: None,
-            http_timeout: Duration::from_secs(3),
-            http_concurrency: 64,
-            http_queue: 1024,
-            http_cache: Duration::from_secs(10),
-            ca_file: None,
-        }
-    }
-}
-
 impl AuthConfig {
-    /// All problems that show without reading the files.
+    /// All problems that show without reading the files, apart from the declared bounds.
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
@@ -230,12 +228,6 @@ impl AuthConfig {
                 "names keys that all Firebase projects share; set auth.jwt_issuer to https://securetoken.google.com/PROJECT_ID and \
                  auth.jwt_audience to PROJECT_ID",
             );
-        }
-        if self.http_timeout.is_zero() {
-            wrong("auth.http_timeout", "must be more than 0s");
-        }
-        if self.http_concurrency == 0 {
-            wrong("auth.http_concurrency", "must be at least 1");
         }
         problems
     }
@@ -358,8 +350,6 @@ mod tests {
             order: vec![Kind::Users, Kind::Users],
             http_url: Some("ftp://x".to_owned()),
             jwks: Some("nonsense://".to_owned()),
-            http_timeout: Duration::ZERO,
-            http_concurrency: 0,
             jwt_username_claim: String::new(),
             ..AuthConfig::default()
         };
@@ -374,8 +364,6 @@ mod tests {
                 "auth.jwt_username_claim",
                 "auth.http_url",
                 "auth.jwks",
-                "auth.http_timeout",
-                "auth.http_concurrency",
             ]
         );
     }

@@ -8,29 +8,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::network::TrustedNetwork;
 
-/// The settings of MQTT over WebSocket.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct WebSocketConfig {
-    /// URL path of the WebSocket endpoint, as in `ws://HOST:PORT/mqtt`.
-    pub path: String,
-    /// Origins of the web pages that may connect, as in `["https://app.example.com"]`. The entry `local` allows the pages on `localhost` and
-    /// loopback addresses. An empty list allows all origins, but on a loopback listener only those pages. Clients that send no `Origin` header, as is usual outside browsers, are not checked.
-    #[serde(deserialize_with = "magpie_config::list")]
-    pub origins: Vec<String>,
-    /// Addresses or CIDR networks of HTTP proxies, as in `["10.0.0.0/24"]`. On their connections, the client's address is the rightmost one in
-    /// `X-Forwarded-For` that is not in this list. If set, WebSocket listeners on loopback count as public.
-    #[serde(deserialize_with = "magpie_config::list")]
-    pub trusted_proxies: Vec<TrustedNetwork>,
-}
+magpie_config::settings! {
+    section = "websocket";
 
-impl Default for WebSocketConfig {
-    fn default() -> Self {
-        Self {
-            path: "/mqtt".to_owned(),
-            origins: Vec::new(),
-            trusted_proxies: Vec::new(),
-        }
+    /// The settings of MQTT over WebSocket.
+    #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(deny_unknown_fields, default)]
+    pub struct WebSocketConfig {
+        /// URL path of the WebSocket endpoint, as in `ws://HOST:PORT/mqtt`.
+        #[setting(Local, visibility = Public)]
+        pub path: String = "/mqtt".to_owned(),
+        /// Origins of the web pages that may connect, as in `["https://app.example.com"]`. The entry `local` allows the pages on `localhost` and
+        /// loopback addresses. An empty list allows all origins, but on a loopback listener only those pages. Clients that send no `Origin` header, as is usual outside browsers, are not checked.
+        #[serde(deserialize_with = "magpie_config::list")]
+        #[setting(Local, visibility = Public)]
+        pub origins: Vec<String> = Vec::new(),
+        /// Addresses or CIDR networks of HTTP proxies, as in `["10.0.0.0/24"]`. On their connections, the client's address is the rightmost one in
+        /// `X-Forwarded-For` that is not in this list. If set, WebSocket listeners on loopback count as public.
+        #[serde(deserialize_with = "magpie_config::list")]
+        #[setting(Local, visibility = Public)]
+        pub trusted_proxies: Vec<TrustedNetwork> = Vec::new(),
     }
 }
 

@@ -26,43 +26,30 @@ pub struct Config {
     pub shared_settings: BTreeMap<String, String>,
 }
 
-/// Resource limits and trusted proxies of the HTTP server.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Limits {
-    /// Maximum number of open connections (plus 16 spare ones) and of running API requests. At the limit, a new connection displaces the longest idle
-    /// one, so health checks always get through, and a further API request gets 503. Capped at an eighth of the open file limit.
-    pub max_connections: usize,
-    /// Addresses or CIDR networks of the HTTP proxies in front of the API, as in `["10.0.0.5"]`. For
-    /// their requests, the audit log records the rightmost address in `X-Forwarded-For` that is not
-    /// in this list.
-    #[serde(deserialize_with = "magpie_config::list")]
-    pub trusted_proxies: Vec<TrustedNetwork>,
-    /// The timeout for the headers of a request, and for an idle connection. Not a setting: only tests change it.
-    #[serde(skip)]
-    pub header_timeout: Duration,
-    /// The timeout of a whole request, after which the response is 504. Not a setting: only tests change it.
-    #[serde(skip)]
-    pub request_timeout: Duration,
-}
+magpie_config::settings! {
+    section = "http";
 
-impl Default for Limits {
-    fn default() -> Self {
-        Self {
-            max_connections: 256,
-            trusted_proxies: Vec::new(),
-            header_timeout: Duration::from_secs(30),
-            request_timeout: Duration::from_secs(15),
-        }
-    }
-}
-
-impl Limits {
-    /// Keys with values that cannot work, and what is wrong with them.
-    #[must_use]
-    pub fn problems(&self) -> Vec<(&'static str, &'static str)> {
-        let is_zero = self.max_connections == 0;
-        Vec::from_iter(is_zero.then_some(("max_connections", "must be at least 1")))
+    /// Resource limits and trusted proxies of the HTTP server.
+    #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(deny_unknown_fields, default)]
+    pub struct Limits {
+        /// Maximum number of open connections (plus 16 spare ones) and of running API requests. At the limit, a new connection displaces the longest idle
+        /// one, so health checks always get through, and a further API request gets 503. Capped at an eighth of the open file limit.
+        #[setting(Local)]
+        #[bounds(1.., "must be at least 1")]
+        pub max_connections: usize = 256,
+        /// Addresses or CIDR networks of the HTTP proxies in front of the API, as in `["10.0.0.5"]`. For
+        /// their requests, the audit log records the rightmost address in `X-Forwarded-For` that is not
+        /// in this list.
+        #[serde(deserialize_with = "magpie_config::list")]
+        #[setting(Local, visibility = Public)]
+        pub trusted_proxies: Vec<TrustedNetwork> = Vec::new(),
+        /// The timeout for the headers of a request, and for an idle connection. Not a setting: only tests change it.
+        #[serde(skip)]
+        pub header_timeout: Duration = Duration::from_secs(30),
+        /// The timeout of a whole request, after which the response is 504. Not a setting: only tests change it.
+        #[serde(skip)]
+        pub request_timeout: Duration = Duration::from_secs(15),
     }
 }
 

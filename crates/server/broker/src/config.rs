@@ -9,7 +9,7 @@ mod sys_topics;
 
 use std::collections::BTreeMap;
 
-use magpie_config::Problem;
+use magpie_config::{Problem, Scope, Section as _};
 use magpie_transport::{ListenerConfig, WebSocketConfig};
 
 use crate::limits::session::SessionConfig;
@@ -51,14 +51,28 @@ impl Config {
     /// Returns all errors in the settings; empty if the node can start with them.
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
-        let mut problems = Vec::new();
+        let mut problems = self.out_of_bounds();
         self.check_listeners(&mut problems);
         self.session.check(&mut problems);
         problems.extend(self.auth.problems());
         problems.extend(self.publish_check.problems(self.session.publish_deadline));
-        self.history.check(&mut problems);
         self.sys_topics.check(&mut problems);
         self.websocket.check(&mut problems);
+        problems
+    }
+
+    /// Returns the settings that are outside their declared bounds, except those of named listeners.
+    #[must_use]
+    pub fn out_of_bounds(&self) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        self.listener.check_bounds(&mut problems);
+        self.session.check_bounds(&mut problems);
+        self.mailbox.check_bounds(&mut problems);
+        self.history.check_bounds(&mut problems);
+        self.auth.check_bounds(&mut problems);
+        self.publish_check.check_bounds(&mut problems);
+        self.sys_topics.check_bounds(&mut problems);
+        self.websocket.check_bounds(&mut problems);
         problems
     }
 
@@ -68,6 +82,18 @@ impl Config {
         let mut warnings = self.auth.warnings();
         warnings.extend(self.listener_warnings());
         warnings
+    }
+
+    /// Takes the values of all settings of one scope from `other`, except those of named listeners.
+    pub fn copy_scope(&mut self, other: &Self, scope: Scope) {
+        self.listener.copy_scope(&other.listener, scope);
+        self.session.copy_scope(&other.session, scope);
+        self.mailbox.copy_scope(&other.mailbox, scope);
+        self.history.copy_scope(&other.history, scope);
+        self.auth.copy_scope(&other.auth, scope);
+        self.publish_check.copy_scope(&other.publish_check, scope);
+        self.sys_topics.copy_scope(&other.sys_topics, scope);
+        self.websocket.copy_scope(&other.websocket, scope);
     }
 }
 
@@ -88,6 +114,7 @@ mod tests {
         config.session.topic_levels = 0;
         config.listener.max_connections = 0;
         config.auth.http_concurrency = 0;
-        assert_eq!(config.problems().len(), 4);
+        config.auth.http_timeout = std::time::Duration::ZERO;
+        assert_eq!(config.problems().len(), 5);
     }
 }

@@ -28,25 +28,21 @@ use pending_appends::Succession;
 pub(crate) use pending_appends::{HandoverSender, PendingAppend};
 pub(crate) use wakes::Wakes;
 
-/// Limits on the messages that this node queues in memory for one client.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct MailboxConfig {
-    /// The maximum number of queued messages, however small. With the defaults, `bytes_max` is reached first. Not a setting: only tests change it.
-    #[serde(skip)]
-    pub messages_max: usize,
-    /// The most memory for messages queued for one connection: topic, payload and properties, plus about 300 bytes each. When the mailbox is full,
-    /// QoS 0 messages are dropped and counted, and QoS 1 and 2 messages stay queued in the log; those of the direct class close the connection. One
-    /// message is always accepted, whatever its size. Default 8 MiB.
-    pub bytes_max: ByteSize,
-}
+magpie_config::settings! {
+    section = "mailbox";
 
-impl Default for MailboxConfig {
-    fn default() -> Self {
-        Self {
-            messages_max: 1_000_000,
-            bytes_max: ByteSize::mib(8),
-        }
+    /// Limits on the messages that this node queues in memory for one client.
+    #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(deny_unknown_fields, default)]
+    pub struct MailboxConfig {
+        /// The maximum number of queued messages, however small. With the defaults, `bytes_max` is reached first. Not a setting: only tests change it.
+        #[serde(skip)]
+        pub messages_max: usize = 1_000_000,
+        /// The most memory for messages queued for one connection: topic, payload and properties, plus about 300 bytes each. When the mailbox is full,
+        /// QoS 0 messages are dropped and counted, and QoS 1 and 2 messages stay queued in the log; those of the direct class close the connection. One
+        /// message is always accepted, whatever its size.
+        #[setting(Local)]
+        pub bytes_max: ByteSize = ByteSize::mib(8),
     }
 }
 

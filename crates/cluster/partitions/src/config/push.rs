@@ -1,6 +1,4 @@
-//! Validates the settings of push events.
-
-use std::time::Duration;
+//! Validates the filters of push events.
 
 use magpie_codec::TopicFilter;
 
@@ -14,7 +12,7 @@ impl Config {
     }
 }
 
-/// Reports each invalid setting with its key.
+/// Reports each invalid filter with its key.
 pub(super) fn check(config: &Config, mut problem: impl FnMut(&'static str, &str)) {
     let settings = config.settings.get();
     for (key, filters) in [
@@ -35,14 +33,5 @@ pub(super) fn check(config: &Config, mut problem: impl FnMut(&'static str, &str)
             };
             problem(key, &format!("{filter:?} {why}"));
         }
-    }
-    if !(Duration::from_secs(1)..=Duration::from_secs(3600)).contains(&settings.push_interval) {
-        problem("push_interval", "must be 1s to 1h");
-    }
-    if settings.push_delay > Duration::from_secs(60) {
-        problem("push_delay", "must be at most 1m");
-    }
-    if settings.push_payload_bytes.as_u64() > 4096 {
-        problem("push_payload_bytes", "must be at most 4KiB");
     }
 }

@@ -13,28 +13,39 @@ use crate::web::{self, Web};
 
 const FILTERS_MAX: usize = 64;
 
-/// An HTTP service that checks the messages of MQTT clients before they are published.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct PublishCheckConfig {
-    /// The URL to which each message is posted. Without it, nothing is checked.
-    pub url: Option<String>,
-    /// The topic filters of the messages to check.
-    #[serde(deserialize_with = "magpie_config::list")]
-    pub filters: Vec<String>,
-    /// File with a token that is sent as `Authorization: Bearer`. Reloaded by `magpie ctl reload` or SIGHUP.
-    pub token_file: Option<PathBuf>,
-    /// PEM file with the CA certificates to trust instead of the system's. Reloaded like `token_file`.
-    pub ca_file: Option<PathBuf>,
-    /// The longest wait for an answer, at most half of `session.publish_deadline`. Default 2s.
-    #[serde(with = "humantime_serde")]
-    pub timeout: Duration,
-    /// The treatment of a message that has no valid answer in time: `deny` refuses it, so that its client retries; `allow` publishes it
-    /// unchecked. Default `deny`.
-    pub on_failure: OnFailure,
-    /// The most concurrent requests of this node. Further messages wait, within the timeout, and
-    /// their users take turns. Default 128.
-    pub concurrency: usize,
+magpie_config::settings! {
+    section = "publish_check";
+
+    /// An HTTP service that checks the messages of MQTT clients before they are published.
+    #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(deny_unknown_fields, default)]
+    pub struct PublishCheckConfig {
+        /// The URL to which each message is posted. Without it, nothing is checked.
+        #[setting(Equal, visibility = Url)]
+        pub url: Option<String> = None,
+        /// The topic filters of the messages to check.
+        #[serde(deserialize_with = "magpie_config::list")]
+        #[setting(ClusterWide, visibility = Public)]
+        pub filters: Vec<String> = Vec::new(),
+        /// File with a token that is sent as `Authorization: Bearer`. Reloaded by `magpie ctl reload` or SIGHUP.
+        #[setting(Local)]
+        pub token_file: Option<PathBuf> = None,
+        /// PEM file with the CA certificates to trust instead of the system's. Reloaded like `token_file`.
+        #[setting(Local)]
+        pub ca_file: Option<PathBuf> = None,
+        /// The longest wait for an answer, at most half of `session.publish_deadline`.
+        #[serde(with = "humantime_serde")]
+        #[setting(Local)]
+        pub timeout: Duration = Duration::from_secs(2),
+        /// The treatment of a message that has no valid answer in time: `deny` refuses it, so that its client retries; `allow` publishes it
+        /// unchecked.
+        #[setting(ClusterWide, visibility = Public)]
+        pub on_failure: OnFailure = OnFailure::Deny,
+        /// The most concurrent requests of this node. Further messages wait, within the timeout, and
+        /// their users take turns.
+        #[setting(Local)]
+        pub concurrency: usize = 128,
+    }
 }
 
 /// The treatment of a message when the service fails.
@@ -45,20 +56,6 @@ pub enum OnFailure {
     Deny,
     /// Publish it.
     Allow,
-}
-
-impl Default for PublishCheckConfig {
-    fn default() -> Self {
-        Self {
-            url: None,
-            filters: Vec::new(),
-            token_file: None,
-            ca_file: None,
-            timeout: Duration::from_secs(2),
-            on_failure: OnFailure::Deny,
-            concurrency: 128,
-        }
-    }
 }
 
 impl PublishCheckConfig {

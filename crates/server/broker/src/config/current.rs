@@ -54,7 +54,7 @@ impl CurrentConfig {
 
 impl Config {
     /// Takes the rate limits of `other`.
-    pub const fn copy_rates(&mut self, other: &Self) {
+    const fn copy_rates(&mut self, other: &Self) {
         self.listener.max_connect_rate = other.listener.max_connect_rate;
         self.listener.max_connect_rate_per_address = other.listener.max_connect_rate_per_address;
         self.session.publish_rate = other.session.publish_rate;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use bytesize::ByteSize;
 use magpie_auth::{AuthConfig, Kind, NameSource};
-use magpie_config::Problem;
+use magpie_config::{Problem, Section as _};
 use magpie_transport::{
     CertificateFiles, ClientCaFiles, ClientCertificate, Endpoint, ListenerConfig, TlsConfig,
     Transport, TrustedNetwork, check_tls_options,
@@ -14,43 +14,65 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 const NAME_BYTES_MAX: usize = 32;
 
-/// The settings of a listener with its own policy.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct NamedListener {
-    /// Address and port of the listener.
-    pub listen: Option<SocketAddr>,
-    /// The protocol that carries MQTT: `tcp`, `tls`, `ws` (WebSocket) or `wss` (WebSocket with TLS).
-    pub transport: Transport,
-    /// The authenticators of `auth.order` that this listener uses, in that setting's order. SCRAM needs `users`, and the authentication method for
-    /// tokens needs `jwt`.
-    #[serde(deserialize_with = "optional_list")]
-    pub auth: Option<Vec<Kind>>,
-    /// Whether this listener accepts anonymous clients.
-    pub allow_anonymous: Option<bool>,
-    /// Maximum number of connections of this listener. Further ones are closed at once. They also count against the node's `max_connections`.
-    pub max_connections: Option<usize>,
-    /// PEM file with this listener's own certificate, followed by any intermediate CA certificates. Reloaded when it changes.
-    pub tls_cert: Option<PathBuf>,
-    /// PEM file with the private key for this listener's `tls_cert`, without a passphrase. Reloaded when it changes.
-    pub tls_key: Option<PathBuf>,
-    /// PEM file with the CAs that sign the client certificates of this listener. Reloaded when it changes.
-    pub tls_client_ca: Option<PathBuf>,
-    /// Whether a client certificate is `required` or `optional`. Needs `tls_client_ca`.
-    pub tls_client_cert: Option<ClientCertificate>,
-    /// File with the revocation lists (CRLs) of those CAs, in PEM or DER. Reloaded when it changes, which closes the connections that it revokes.
-    pub tls_client_crl: Option<PathBuf>,
-    /// The ALPN names that this listener accepts. An empty list ignores ALPN.
-    #[serde(deserialize_with = "optional_list")]
-    pub tls_alpn: Option<Vec<String>>,
-    /// The largest TLS record that this listener sends, with its header and encryption, from 256B to 16KiB.
-    pub tls_record_size: Option<ByteSize>,
-    /// Expect a PROXY protocol header, version 1 or 2, on this listener.
-    pub proxy_protocol: bool,
-    /// Addresses or CIDR networks of proxies that end TLS, as in `["10.0.0.0/24"]`. If their PROXY header reports a verified client certificate, its
-    /// Common Name counts as if this node had verified it. Needs `proxy_protocol`.
-    #[serde(deserialize_with = "magpie_config::list")]
-    pub proxy_certificates_from: Vec<TrustedNetwork>,
+magpie_config::settings! {
+    section = "listeners.NAME";
+
+    /// The settings of a listener with its own policy.
+    #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(deny_unknown_fields, default)]
+    pub struct NamedListener {
+        /// Address and port of the listener.
+        #[setting(Local, default_text = "required")]
+        pub listen: Option<SocketAddr> = None,
+        /// The protocol that carries MQTT: `tcp`, `tls`, `ws` (WebSocket) or `wss` (WebSocket with TLS).
+        #[setting(Local, visibility = Public)]
+        pub transport: Transport = Transport::Tcp,
+        /// The authenticators of `auth.order` that this listener uses, in that setting's order. SCRAM needs `users`, and the authentication method for
+        /// tokens needs `jwt`.
+        #[serde(deserialize_with = "optional_list")]
+        #[setting(Local, visibility = Public, default_text = "`auth.order`")]
+        pub auth: Option<Vec<Kind>> = None,
+        /// Whether this listener accepts anonymous clients.
+        #[setting(Local, default_text = "`false` if `auth` is set, or else as at the top level")]
+        pub allow_anonymous: Option<bool> = None,
+        /// Maximum number of connections of this listener. Further ones are closed at once. They also count against the node's `max_connections`.
+        #[setting(Local)]
+        pub max_connections: Option<usize> = None,
+        /// PEM file with this listener's own certificate, followed by any intermediate CA certificates. Reloaded when it changes.
+        #[setting(Local, default_text = "as at the top level")]
+        pub tls_cert: Option<PathBuf> = None,
+        /// PEM file with the private key for this listener's `tls_cert`, without a passphrase. Reloaded when it changes.
+        #[setting(Local, default_text = "as at the top level")]
+        pub tls_key: Option<PathBuf> = None,
+        /// PEM file with the CAs that sign the client certificates of this listener. Reloaded when it changes.
+        #[setting(Local)]
+        pub tls_client_ca: Option<PathBuf> = None,
+        /// Whether a client certificate is `required` or `optional`. Needs `tls_client_ca`.
+        #[setting(Local, visibility = Public, default_text = "`\"required\"`")]
+        pub tls_client_cert: Option<ClientCertificate> = None,
+        /// File with the revocation lists (CRLs) of those CAs, in PEM or DER. Reloaded when it changes, which closes the connections that it revokes.
+        #[setting(Local)]
+        pub tls_client_crl: Option<PathBuf> = None,
+        /// The ALPN names that this listener accepts. An empty list ignores ALPN.
+        #[serde(deserialize_with = "optional_list")]
+        #[setting(
+            Local,
+            visibility = Public,
+            default_text = "`[\"mqtt\"]`, or `[\"http/1.1\"]` for `wss`",
+        )]
+        pub tls_alpn: Option<Vec<String>> = None,
+        /// The largest TLS record that this listener sends, with its header and encryption, from 256B to 16KiB.
+        #[setting(Local)]
+        pub tls_record_size: Option<ByteSize> = None,
+        /// Expect a PROXY protocol header, version 1 or 2, on this listener.
+        #[setting(Local)]
+        pub proxy_protocol: bool = false,
+        /// Addresses or CIDR networks of proxies that end TLS, as in `["10.0.0.0/24"]`. If their PROXY header reports a verified client certificate, its
+        /// Common Name counts as if this node had verified it. Needs `proxy_protocol`.
+        #[serde(deserialize_with = "magpie_config::list")]
+        #[setting(Local, visibility = Public)]
+        pub proxy_certificates_from: Vec<TrustedNetwork> = Vec::new(),
+    }
 }
 
 impl NamedListener {
@@ -144,6 +166,9 @@ impl NamedListener {
         let mut wrong = |key: &str, what: &str| {
             problems.push(Problem::new(format!("{section}{key}"), what));
         };
+        for (key, what) in self.out_of_bounds() {
+            wrong(key, what);
+        }
         if self.listen.is_none() {
             wrong("listen", "must be set, as in \"0.0.0.0:8883\"");
         }

@@ -5,20 +5,17 @@ use std::time::Duration;
 use magpie_config::Problem;
 use serde::{Deserialize, Serialize};
 
-/// The `$SYS/` topics, in which nodes publish their statistics.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct SysTopicsConfig {
-    /// How often each `$SYS/` topic is published, at least 1s; 0s turns them off. Default 10s.
-    #[serde(with = "humantime_serde")]
-    pub interval: Duration,
-}
+magpie_config::settings! {
+    section = "sys_topics";
 
-impl Default for SysTopicsConfig {
-    fn default() -> Self {
-        Self {
-            interval: Duration::from_secs(10),
-        }
+    /// The `$SYS/` topics, in which nodes publish their statistics.
+    #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(deny_unknown_fields, default)]
+    pub struct SysTopicsConfig {
+        /// How often each `$SYS/` topic is published, at least 1s; 0s turns them off.
+        #[serde(with = "humantime_serde")]
+        #[setting(Local)]
+        pub interval: Duration = Duration::from_secs(10),
     }
 }
 

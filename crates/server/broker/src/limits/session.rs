@@ -29,107 +29,110 @@ const AHEAD_TOTAL_MAX: u32 = 1_000_000;
 /// The longest configurable text in CONNACK or DISCONNECT, in bytes.
 const TEXT_BYTES_MAX: usize = 1024;
 
-/// Limits and timeouts of each client's session. MQTT 5 clients receive the relevant ones in CONNACK.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct SessionConfig {
-    /// How long a new connection may take to send a complete CONNECT before it is closed. Default 10s.
-    #[serde(with = "humantime_serde")]
-    pub connect_timeout: Duration,
-    /// How long a QoS 1 or 2 PUBLISH may take to be committed, and a CONNECT, SUBSCRIBE or UNSUBSCRIBE to take effect. After that the connection is
-    /// closed without an acknowledgement, so that the client retries. Keep it longer than a leader election. Default 10s.
-    #[serde(with = "humantime_serde")]
-    pub publish_deadline: Duration,
-    /// The longest Keep Alive. An MQTT 5 client that asks for more, or for none, receives this as Server Keep Alive. 0s means no limit. At most
-    /// 65535s. Default 0s.
-    #[serde(with = "humantime_serde")]
-    pub keep_alive_max: Duration,
-    /// The longest time that a persistent session and its queued QoS 1 and 2 messages are kept while the client is offline. A longer Session Expiry
-    /// Interval is reduced to this in CONNACK; MQTT 3.1 and 3.1.1 clients with Clean Session 0 get this value. With 0s, sessions end with their
-    /// connections. Default 7days.
-    #[serde(with = "humantime_serde")]
-    pub session_expiry_max: Duration,
-    /// The Receive Maximum: how many unacknowledged QoS 1 and 2 PUBLISH packets one client may send, 1 to 65535. At the limit, the node stops
-    /// reading from it (backpressure). Default 256.
-    pub receive_maximum: u16,
-    /// Whether to disconnect an MQTT 5 client that exceeds the Receive Maximum, with 0x93. paho and MQTT.js exceed it in bursts. Default false.
-    pub enforce_receive_maximum: bool,
-    /// The most QoS 1 and 2 messages in flight to one client, 1 to 65535. The client's own Receive Maximum may lower it. Default 256.
-    pub inflight_max: u16,
-    /// Whether to keep only about one second of QoS 1 and 2 messages in flight to a client, judged by its acknowledgements, so that SUBACK and
-    /// PUBACK do not wait behind queued messages on a slow link. At least 16 messages and 16KiB are always allowed. Default true.
-    pub adaptive_inflight: bool,
-    /// QoS 1 and 2 messages of one partition that a session may receive after its oldest unacknowledged one. Each acknowledgement after that one is
-    /// stored individually, so delivery from the partition pauses at the limit. Not a setting: only tests change it.
-    #[serde(skip)]
-    pub ahead_max: u32,
-    /// The largest packet that a client may send, 1KiB to 8MiB, so that a message always fits into a log entry. Default 1.1MiB, which fits a payload
-    /// of 1MiB.
-    pub max_packet_size: ByteSize,
-    /// The largest CONNECT, 1KiB to 8MiB; a larger one is refused with 0x95. This bounds the memory that an unauthenticated client can take. Default
-    /// 64KiB.
-    pub max_connect_size: ByteSize,
-    /// The most subscriptions of one client; further ones are refused with 0x97. Default 10000.
-    pub max_subscriptions_per_client: u32,
-    /// Rate limit for one client in PUBLISH packets per second, with a burst of one second. 0 means no limit. Default 0.
-    pub publish_rate: u32,
-    /// Rate limit for one client in bytes per second, with a burst of one second. 0 means no limit. Default 0B.
-    pub publish_bytes_rate: ByteSize,
-    /// The bytes that `publish_bytes_rate` counts: each `payload`, or each whole `packet` that can
-    /// cause a write, including properties, subscriptions and wills. Use `packet` for untrusted
-    /// clients. Default payload.
-    pub publish_bytes_count: BytesCount,
-    /// The action when a client exceeds a rate limit: `throttle` pauses reading from it (backpressure); `disconnect` closes its connection with 0x96.
-    /// Default throttle.
-    pub publish_rate_policy: RatePolicy,
-    /// Whether a message that matches several of a client's subscriptions with Subscription Identifiers is sent once per identifier, as Node-RED
-    /// needs. Otherwise it is sent once, with all identifiers. Default true.
-    pub copy_per_subscription_id: bool,
-    /// The most levels in a Topic Name or Topic Filter, 1 to 128. Default 128.
-    pub topic_levels: u16,
-    /// The action when an MQTT 3.1 or 3.1.1 message of QoS 1 or 2 is too large, has too many topic
-    /// levels, or has an invalid delay: `close` disconnects the client without an acknowledgement, so
-    /// that it keeps the message; `drop` acknowledges and drops the message, which frees a client that
-    /// keeps resending it. Default close.
-    pub mqtt3_over_limit: OverLimitPolicy,
-    /// Whether to validate payloads that an MQTT 5 client marks as UTF-8. An invalid QoS 1 or 2 PUBLISH, or a CONNECT with an invalid Will Message,
-    /// is refused with 0x99; an invalid QoS 0 PUBLISH closes the connection. Default false.
-    pub check_payload_format: bool,
-    /// The Server Reference that MQTT 5 clients receive, with reason code 0x9C, when this node drains or stops; for example the host and port of the
-    /// load balancer. Without it they receive 0x8B and reconnect to the same address. Default off.
-    pub server_reference: Option<String>,
-    /// The Response Information for MQTT 5 clients that request it: a topic prefix for responses, with `%c` for the Client Identifier, as in
-    /// `"reply/%c/"`. A client whose identifier contains `/`, `+` or `#` gets none. It grants no ACL permission. Default off.
-    pub response_information: Option<String>,
-}
+/// The loss that a shorter `session_expiry_max` causes.
+const SESSIONS: &str = "sessions are deleted sooner, with their queued messages";
 
-impl Default for SessionConfig {
-    fn default() -> Self {
-        let limits = Limits::default();
-        Self {
-            connect_timeout: limits.connect_timeout,
-            publish_deadline: limits.answer_timeout,
-            keep_alive_max: Duration::ZERO,
-            session_expiry_max: Duration::from_secs(7 * 24 * 3600),
-            receive_maximum: limits.receive_maximum,
-            enforce_receive_maximum: limits.receive_maximum_enforced,
-            inflight_max: limits.inflight_max,
-            adaptive_inflight: true,
-            ahead_max: 20_000,
-            max_packet_size: ByteSize::b(u64::from(limits.packet_bytes_max)),
-            max_connect_size: ByteSize::kib(64),
-            max_subscriptions_per_client: limits.subscriptions_max,
-            publish_rate: 0,
-            publish_bytes_rate: ByteSize::b(0),
-            publish_bytes_count: BytesCount::Payload,
-            publish_rate_policy: RatePolicy::Throttle,
-            copy_per_subscription_id: true,
-            topic_levels: limits.topic_levels_max,
-            mqtt3_over_limit: OverLimitPolicy::Close,
-            check_payload_format: false,
-            server_reference: None,
-            response_information: None,
-        }
+magpie_config::settings! {
+    section = "session";
+
+    /// Limits and timeouts of each client's session. MQTT 5 clients receive the relevant ones in CONNACK.
+    #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(deny_unknown_fields, default)]
+    pub struct SessionConfig {
+        /// How long a new connection may take to send a complete CONNECT before it is closed.
+        #[serde(with = "humantime_serde")]
+        #[setting(Local)]
+        #[bounds(Duration::from_nanos(1).., "must be longer than 0s")]
+        pub connect_timeout: Duration = Limits::default().connect_timeout,
+        /// How long a QoS 1 or 2 PUBLISH may take to be committed, and a CONNECT, SUBSCRIBE or UNSUBSCRIBE to take effect. After that the connection is
+        /// closed without an acknowledgement, so that the client retries. Keep it longer than a leader election.
+        #[serde(with = "humantime_serde")]
+        #[setting(Local)]
+        #[bounds(Duration::from_nanos(1).., "must be longer than 0s")]
+        pub publish_deadline: Duration = Limits::default().answer_timeout,
+        /// The longest Keep Alive. An MQTT 5 client that asks for more, or for none, receives this as Server Keep Alive. 0s means no limit. At most
+        /// 65535s.
+        #[serde(with = "humantime_serde")]
+        #[setting(Local)]
+        #[bounds(..=Duration::from_secs(65_535), "must be at most 65535s")]
+        pub keep_alive_max: Duration = Duration::ZERO,
+        /// The longest time that a persistent session and its queued QoS 1 and 2 messages are kept while the client is offline. A longer Session Expiry
+        /// Interval is reduced to this in CONNACK; MQTT 3.1 and 3.1.1 clients with Clean Session 0 get this value. With 0s, sessions end with their
+        /// connections.
+        #[serde(with = "humantime_serde")]
+        #[setting(ClusterWide, risk = Lowering(SESSIONS))]
+        pub session_expiry_max: Duration = Duration::from_secs(7 * 24 * 3600),
+        /// The Receive Maximum: how many unacknowledged QoS 1 and 2 PUBLISH packets one client may send, 1 to 65535. At the limit, the node stops
+        /// reading from it (backpressure).
+        #[setting(Local)]
+        #[bounds(1.., "must be at least 1")]
+        pub receive_maximum: u16 = Limits::default().receive_maximum,
+        /// Whether to disconnect an MQTT 5 client that exceeds the Receive Maximum, with 0x93. paho and MQTT.js exceed it in bursts.
+        #[setting(Local)]
+        pub enforce_receive_maximum: bool = Limits::default().receive_maximum_enforced,
+        /// The most QoS 1 and 2 messages in flight to one client, 1 to 65535. The client's own Receive Maximum may lower it.
+        #[setting(Local)]
+        #[bounds(1.., "must be at least 1")]
+        pub inflight_max: u16 = Limits::default().inflight_max,
+        /// Whether to keep only about one second of QoS 1 and 2 messages in flight to a client, judged by its acknowledgements, so that SUBACK and
+        /// PUBACK do not wait behind queued messages on a slow link. At least 16 messages and 16KiB are always allowed.
+        #[setting(Local)]
+        pub adaptive_inflight: bool = true,
+        /// QoS 1 and 2 messages of one partition that a session may receive after its oldest unacknowledged one. Each acknowledgement after that one is
+        /// stored individually, so delivery from the partition pauses at the limit. Not a setting: only tests change it.
+        #[serde(skip)]
+        pub ahead_max: u32 = 20_000,
+        /// The largest packet that a client may send, 1KiB to 8MiB, so that a message always fits into a log entry.
+        #[setting(Local)]
+        #[bounds(ByteSize::kib(1)..=ByteSize::mib(8), "must be from 1KiB to 8MiB")]
+        pub max_packet_size: ByteSize = ByteSize::b(u64::from(Limits::default().packet_bytes_max)),
+        /// The largest CONNECT, 1KiB to 8MiB; a larger one is refused with 0x95. This bounds the memory that an unauthenticated client can take.
+        #[setting(Local)]
+        #[bounds(ByteSize::kib(1)..=ByteSize::mib(8), "must be from 1KiB to 8MiB")]
+        pub max_connect_size: ByteSize = ByteSize::kib(64),
+        /// The most subscriptions of one client; further ones are refused with 0x97.
+        #[setting(Local)]
+        pub max_subscriptions_per_client: u32 = Limits::default().subscriptions_max,
+        /// Rate limit for one client in PUBLISH packets per second, with a burst of one second. 0 means no limit.
+        #[setting(Reloaded)]
+        pub publish_rate: u32 = 0,
+        /// Rate limit for one client in bytes per second, with a burst of one second. 0 means no limit.
+        #[setting(Reloaded)]
+        pub publish_bytes_rate: ByteSize = ByteSize::b(0),
+        /// The bytes that `publish_bytes_rate` counts: each `payload`, or each whole `packet` that can
+        /// cause a write, including properties, subscriptions and wills. Use `packet` for untrusted
+        /// clients.
+        #[setting(Reloaded, visibility = Public)]
+        pub publish_bytes_count: BytesCount = BytesCount::Payload,
+        /// The action when a client exceeds a rate limit: `throttle` pauses reading from it (backpressure); `disconnect` closes its connection with 0x96.
+        #[setting(Reloaded, visibility = Public)]
+        pub publish_rate_policy: RatePolicy = RatePolicy::Throttle,
+        /// Whether a message that matches several of a client's subscriptions with Subscription Identifiers is sent once per identifier, as Node-RED
+        /// needs. Otherwise it is sent once, with all identifiers.
+        #[setting(Local)]
+        pub copy_per_subscription_id: bool = true,
+        /// The most levels in a Topic Name or Topic Filter, 1 to 128.
+        #[setting(Local)]
+        #[bounds(1..=128, "must be from 1 to 128")]
+        pub topic_levels: u16 = Limits::default().topic_levels_max,
+        /// The action when an MQTT 3.1 or 3.1.1 message of QoS 1 or 2 is too large, has too many topic
+        /// levels, or has an invalid delay: `close` disconnects the client without an acknowledgement, so
+        /// that it keeps the message; `drop` acknowledges and drops the message, which frees a client that
+        /// keeps resending it.
+        #[setting(Reloaded, visibility = Public)]
+        pub mqtt3_over_limit: OverLimitPolicy = OverLimitPolicy::Close,
+        /// Whether to validate payloads that an MQTT 5 client marks as UTF-8. An invalid QoS 1 or 2 PUBLISH, or a CONNECT with an invalid Will Message,
+        /// is refused with 0x99; an invalid QoS 0 PUBLISH closes the connection.
+        #[setting(Local)]
+        pub check_payload_format: bool = false,
+        /// The Server Reference that MQTT 5 clients receive, with reason code 0x9C, when this node drains or stops; for example the host and port of the
+        /// load balancer. Without it they receive 0x8B and reconnect to the same address.
+        #[setting(Local, visibility = Public)]
+        pub server_reference: Option<String> = None,
+        /// The Response Information for MQTT 5 clients that request it: a topic prefix for responses, with `%c` for the Client Identifier, as in
+        /// `"reply/%c/"`. A client whose identifier contains `/`, `+` or `#` gets none. It grants no ACL permission.
+        #[setting(Local, visibility = Public)]
+        pub response_information: Option<String> = None,
     }
 }
 
@@ -150,62 +153,22 @@ impl SessionConfig {
         self.publish_bytes_count == BytesCount::Packet
     }
 
-    /// Adds a problem for each invalid setting.
+    /// Adds a problem for each invalid text.
     pub(crate) fn check(&self, problems: &mut Vec<Problem>) {
-        let mut check = |key: &str, holds: bool, what: &str| {
-            if !holds {
-                problems.push(Problem::new(format!("session.{key}"), what));
-            }
+        let is_valid = |text: &str| {
+            text.len() <= TEXT_BYTES_MAX
+                && Text::try_from(text).is_ok()
+                && !text.contains(['+', '#'])
         };
-        check(
-            "connect_timeout",
-            !self.connect_timeout.is_zero(),
-            "must be longer than 0s",
-        );
-        check(
-            "publish_deadline",
-            !self.publish_deadline.is_zero(),
-            "must be longer than 0s",
-        );
-        check(
-            "keep_alive_max",
-            self.keep_alive_max <= Duration::from_secs(u64::from(u16::MAX)),
-            "must be at most 65535s",
-        );
-        check(
-            "receive_maximum",
-            self.receive_maximum > 0,
-            "must be at least 1",
-        );
-        check("inflight_max", self.inflight_max > 0, "must be at least 1");
-        check(
-            "max_packet_size",
-            (1 << 10..=8 << 20).contains(&self.max_packet_size.as_u64()),
-            "must be from 1KiB to 8MiB",
-        );
-        check(
-            "max_connect_size",
-            (1 << 10..=8 << 20).contains(&self.max_connect_size.as_u64()),
-            "must be from 1KiB to 8MiB",
-        );
-        check(
-            "topic_levels",
-            (1..=128).contains(&self.topic_levels),
-            "must be from 1 to 128",
-        );
         for (key, text) in [
-            ("server_reference", &self.server_reference),
-            ("response_information", &self.response_information),
+            ("session.server_reference", &self.server_reference),
+            ("session.response_information", &self.response_information),
         ] {
-            check(
-                key,
-                text.as_deref().is_none_or(|text| {
-                    text.len() <= TEXT_BYTES_MAX
-                        && Text::try_from(text).is_ok()
-                        && !text.contains(['+', '#'])
-                }),
-                "must be a string of at most 1024 bytes without control characters, + or #",
-            );
+            if !text.as_deref().is_none_or(is_valid) {
+                let what =
+                    "must be a string of at most 1024 bytes without control characters, + or #";
+                problems.push(Problem::new(key, what));
+            }
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use magpie_admin::SettingDefinition;
 use magpie_cluster::{ClusterSettings, SettingValues};
-use magpie_config::Problem;
+use magpie_config::{Problem, Scope};
 use magpie_task::Live;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -38,17 +38,17 @@ const TIME_UNITS: [(&str, u128); 6] = [
 pub(crate) fn definitions() -> Vec<SettingDefinition> {
     let define = |key: Key| SettingDefinition {
         name: key.path(),
-        default: canonical(key.value_type, &key.default().unwrap_or_default()),
-        description: key.documentation(),
+        default: canonical(key.value_type, &keys::default(key).unwrap_or_default()),
+        description: &key.documentation,
     };
-    let mut all = Vec::from_iter(keys::known().filter(Key::is_cluster_wide).map(define));
+    let mut all = Vec::from_iter(keys::cluster_wide().map(define));
     all.sort_by(|one, other| one.name.cmp(&other.name));
     all
 }
 
 /// The cluster-wide settings that a node's layers set.
 pub(super) fn votes(merged: &Merged) -> SettingValues {
-    let set = keys::known().filter(|key| key.is_cluster_wide() && !merged.is_default(&key.path()));
+    let set = keys::cluster_wide().filter(|key| !merged.is_default(&key.path()));
     let vote = |key: Key| {
         Some((
             key.path(),
@@ -93,11 +93,11 @@ pub(crate) fn find(name: &str) -> Result<Key, String> {
         };
         return Err(format!("there is no such setting; {advice}"));
     };
-    let then = match key {
-        _ if key.is_cluster_wide() => return Ok(key),
-        _ if key.is_fixed() => return Err("is fixed when the cluster forms".to_owned()),
-        _ if key.is_reloaded() => "run magpie ctl reload",
-        _ => "restart it",
+    let then = match key.scope {
+        Scope::ClusterWide => return Ok(key),
+        Scope::Fixed => return Err("is fixed when the cluster forms".to_owned()),
+        Scope::Reloaded => "run magpie ctl reload",
+        Scope::Local | Scope::Equal => "restart it",
     };
     Err(format!(
         "is not cluster-wide: change it in the file of each node, and {then}"
@@ -111,17 +111,12 @@ pub(crate) fn apply(
     broker: &mut magpie_broker::Config,
 ) -> Result<(), serde_json::Error> {
     let mut sections = json!({ "cluster": cluster });
-    for key in keys::known().filter(Key::is_cluster_wide) {
+    for key in keys::cluster_wide() {
         sections[key.section][key.name] = values[&key.path()].clone();
     }
     let settings: Settings = serde_json::from_value(sections)?;
     *cluster = settings.of_cluster();
-    broker.auth.bind_client_ids = settings.auth.bind_client_ids;
-    broker.auth.certificate_client_id = settings.auth.certificate_client_id;
-    broker.auth.jwt_lifetime_max = settings.auth.jwt_lifetime_max;
-    broker.session.session_expiry_max = settings.session.session_expiry_max;
-    broker.publish_check.filters = settings.publish_check.filters;
-    broker.publish_check.on_failure = settings.publish_check.on_failure;
+    broker.copy_scope(&settings.of_broker(), Scope::ClusterWide);
     Ok(())
 }
 
@@ -140,6 +135,7 @@ pub(crate) fn problems(values: &SettingValues, publish_deadline: Duration) -> Ve
     let problems = cluster.problems().into_iter();
     let problems = problems.map(|it| Problem::new(keys::of_cluster(it.key), it.problem));
     problems
+        .chain(broker.out_of_bounds())
         .chain(broker.publish_check.filter_problems())
         .collect()
 }
@@ -198,7 +194,7 @@ pub(super) fn size(value: &Value) -> Option<u64> {
 
 pub(super) fn duration(value: &Value) -> Option<Duration> {
     let text = value.as_str().filter(|it| bounds::is_parsable(it))?;
-    // Release 0.6.0 may have stored a number of more than 64 bits.
+    // A stored value may have a number of more than 64 bits.
     let oversized = || {
         let (unit, length) = TIME_UNITS[..2].iter().find(|it| text.ends_with(it.0))?;
         let count: u128 = text.strip_suffix(unit)?.parse().ok()?;
@@ -225,7 +221,7 @@ mod tests {
             config
         };
         assert_eq!(configured(&defaults), Default::default());
-        for key in keys::known().filter(Key::is_cluster_wide) {
+        for key in keys::cluster_wide() {
             let other = match key.value_type {
                 "bool" => "true",
                 "Duration" => "7s",

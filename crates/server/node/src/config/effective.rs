@@ -1,14 +1,15 @@
 //! Lists the effective settings and their origins, for `magpie check-config --print`.
 //!
-//! A value is hidden unless its type or its key is listed here as safe, so a new setting cannot leak a secret. A test names the settings that are not listed.
+//! A value is hidden unless its type is listed here or its declaration has a `visibility`, so a new setting cannot leak a secret.
 
 use std::fmt::Write as _;
 
 use magpie_broker::ClientCertificate;
+use magpie_config::{Setting, Visibility};
 use serde_json::Value;
 
 use super::cluster_wide::canonical;
-use super::keys::{self, Key};
+use super::keys;
 use super::layers::{self, Layers};
 use super::{NodeConfig, Origin, Settings};
 
@@ -24,67 +25,12 @@ const PUBLIC_TYPES: &[&str] = &[
     "ByteSize",
     "PathBuf",
     "SocketAddr",
-    "BytesCount",
-    "ClientCertificate",
-    "Kind",
-    "LogFormat",
-    "MemoryMax",
-    "NameSource",
-    "OnFailure",
-    "OverLimitPolicy",
-    "RatePolicy",
-    "Sharing",
-    "TlsMode",
-    "Transport",
-    "TrustedNetwork",
 ];
-
-/// Settings with free text that is not secret.
-const PUBLIC_KEYS: &[&str] = &[
-    "auth.jwt_acl_claim",
-    "auth.jwt_audience",
-    "auth.jwt_client_id_claim",
-    "auth.jwt_issuer",
-    "auth.jwt_limits_claim",
-    "auth.jwt_subscriptions_claim",
-    "auth.jwt_superuser_claim",
-    "auth.jwt_username_claim",
-    "cluster.member_push_filters",
-    "cluster.push_filters",
-    "cluster.retention",
-    "cluster_advertise",
-    "cluster_id",
-    "direct_filters",
-    "listeners.NAME.tls_alpn",
-    "log_level",
-    "node_name",
-    "publish_check.filters",
-    "seeds",
-    "session.response_information",
-    "session.server_reference",
-    "tls_alpn",
-    "websocket.origins",
-    "websocket.path",
-    "zone",
-];
-
-/// Settings with a URL. Its user name, password, path and query can all be credentials.
-const URL_KEYS: &[&str] = &["auth.http_url", "auth.jwks", "publish_check.url"];
-
-/// Settings whose whole value is secret, such as HTTP headers.
-const SECRET_KEYS: &[&str] = &[];
 
 /// Variables that hold a secret and are not settings.
 const SECRET_VARIABLES: [&str; 2] = ["MAGPIE_CLUSTER_SECRET", "MAGPIE_API_TOKEN"];
 
 const HIDDEN: &str = "<hidden>";
-
-#[derive(Clone, Copy)]
-enum Visibility {
-    Public,
-    Url,
-    Secret,
-}
 
 /// One line of TOML for each setting, with its origin in a comment. `config` was loaded from `layers`.
 #[must_use]
@@ -150,20 +96,15 @@ pub(super) fn with_derived(settings: &Settings, config: &NodeConfig) -> Settings
     settings
 }
 
-/// `None` if the key is in no list.
-fn visibility(key: Key) -> Option<Visibility> {
-    let path = key.path();
-    let is_in = |list: &[&str]| list.contains(&path.as_str());
-    if is_in(SECRET_KEYS) {
-        Some(Visibility::Secret)
-    } else if is_in(URL_KEYS) {
-        Some(Visibility::Url)
-    } else {
-        (is_in(PUBLIC_KEYS) || PUBLIC_TYPES.contains(&key.value_type)).then_some(Visibility::Public)
-    }
+/// `None` if neither the declaration nor the type decides.
+fn visibility(key: &Setting) -> Option<Visibility> {
+    let of_type = PUBLIC_TYPES
+        .contains(&key.value_type)
+        .then_some(Visibility::Public);
+    key.visibility.or(of_type)
 }
 
-fn shown(key: Key, value: Value) -> Value {
+fn shown(key: &Setting, value: Value) -> Value {
     match (visibility(key), value) {
         (Some(Visibility::Public), value) => value,
         (Some(Visibility::Url), Value::String(url)) => without_credentials(&url).into(),
@@ -228,25 +169,22 @@ mod tests {
     }
 
     #[test]
-    fn every_setting_is_listed_as_public_or_secret() {
+    fn every_setting_is_known_as_public_or_secret() {
         let all = keys::known().chain(keys::of_section(keys::LISTENER));
-        let unlisted = all.filter(|key| visibility(*key).is_none());
+        let unlisted = all.filter(|key| visibility(key).is_none());
         let unlisted: Vec<_> = unlisted.map(|key| key.path()).collect();
         assert!(
             unlisted.is_empty(),
-            "add these settings or their types to a list in effective.rs: {unlisted:?}"
+            "declare the visibility of these settings: {unlisted:?}"
         );
-        for path in [PUBLIC_KEYS, URL_KEYS, SECRET_KEYS].concat() {
-            assert!(keys::find(path).is_some(), "{path} is not a setting");
-        }
     }
 
     #[test]
-    fn an_unlisted_setting_is_hidden() {
-        let mut key = keys::find("node_name").unwrap();
-        key.name = "new_headers";
-        assert_eq!(shown(key, "Bearer canary".into()), HIDDEN);
-        assert_eq!(shown(key, vec!["Authorization: canary"].into()), HIDDEN);
+    fn text_without_a_visibility_is_hidden() {
+        let mut key = keys::find("node_name").unwrap().clone();
+        key.visibility = None;
+        assert_eq!(shown(&key, "Bearer canary".into()), HIDDEN);
+        assert_eq!(shown(&key, vec!["Authorization: canary"].into()), HIDDEN);
     }
 
     #[test]

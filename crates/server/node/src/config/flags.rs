@@ -53,7 +53,7 @@ impl Args for ConfigArgs {
             .help("Configuration file (TOML); flags and environment variables override it");
         command
             .arg(file)
-            .args(keys::known().filter_map(flag))
+            .args(keys::of_section("").map(flag))
             .after_help("Every flag is also a key of the configuration file and an environment variable: --mqtt-listen is mqtt_listen and\n\
                          MAGPIE_MQTT_LISTEN. docs/reference/configuration.md describes all settings, including those without a flag.")
     }
@@ -81,52 +81,34 @@ impl FromArgMatches for ConfigArgs {
     }
 }
 
-fn flag(key: Key) -> Option<Arg> {
-    let default = key.default();
-    let shown = match &default {
+fn flag(key: Key) -> Arg {
+    let shown = match keys::default(key) {
         Some(Value::String(text)) => format!(" [default: {text}]"),
         Some(Value::Number(number)) => format!(" [default: {number}]"),
         _ => String::new(),
     };
     let arg = Arg::new(key.name)
-        .long(key.flag()?)
+        .long(key.name.replace('_', "-"))
         .action(ArgAction::Set)
-        .help(format!("{}{shown}", first_sentence(key.documentation())))
-        .long_help(format!("{}{shown}", key.documentation()));
-    Some(if is_switch(key, default.as_ref()) {
+        .value_name(key.value_name.unwrap_or_else(|| value_name(key.value_type)))
+        .help(format!("{}{shown}", first_sentence(&key.documentation)))
+        .long_help(format!("{}{shown}", key.documentation));
+    if key.value_type == "bool" {
         arg.num_args(0..=1)
             .require_equals(true)
             .default_missing_value("true")
-            .value_name("BOOL")
     } else {
-        arg.value_name(value_name(key.name))
-    })
+        arg
+    }
 }
 
-/// Whether a key is a Boolean. `allow_anonymous` has no default value that would show its type.
-fn is_switch(key: Key, default: Option<&Value>) -> bool {
-    matches!(default, Some(Value::Bool(_))) || key.name == "allow_anonymous"
-}
-
-fn value_name(key: &str) -> &'static str {
-    match key.rsplit('_').next() {
-        Some("listen") => "ADDR:PORT",
-        Some("advertise") => "HOST:PORT",
-        Some("seeds") => "HOST:PORT,...",
-        Some("filters") => "FILTER,...",
-        Some("file" | "log" | "ca" | "crl" | "key") => "FILE",
-        Some("alpn") => "NAME,...",
-        Some("size") => "SIZE",
-        Some("cert") if key == "tls_client_cert" => "required|optional",
-        Some("mode") => "required|optional",
-        Some("keepalive") => "DURATION",
-        Some("cert") => "FILE",
-        Some("max") if key == "memory_max" => "SIZE|auto|off",
-        Some("dir") => "DIR",
-        Some("id") => "ID",
-        Some("name" | "zone") => "NAME",
-        Some("format") => "text|json",
-        Some("level") => "LEVEL",
+fn value_name(value_type: &str) -> &'static str {
+    match value_type {
+        "bool" => "BOOL",
+        "ByteSize" => "SIZE",
+        "Duration" => "DURATION",
+        "PathBuf" => "FILE",
+        "SocketAddr" => "ADDR:PORT",
         _ => "N",
     }
 }

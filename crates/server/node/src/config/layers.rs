@@ -109,6 +109,7 @@ impl Layers {
 impl Merged {
     /// Whether no layer sets this key.
     pub(crate) fn is_default(&self, key: &str) -> bool {
+        debug_assert!(keys::find(key).is_some(), "{key} is not a setting");
         self.entries.iter().all(|(set, _)| set != key)
     }
 
@@ -215,7 +216,7 @@ fn variable((name, text): &(String, String)) -> Option<Entry> {
     if OTHER_VARIABLES.contains(&name.as_str()) {
         return None;
     }
-    let known = keys::known().find(|key| key.variable() == *name);
+    let known = keys::known().find(|key| keys::variable_of(&key.path()) == *name);
     // A listener may have any name, such as `billing_service`.
     if known.is_none() && !path.starts_with("LISTENERS__") && is_service_link(path, text) {
         return None;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use magpie_auth::AuthConfig;
 use magpie_cluster::ConfigError;
+use magpie_config::Section as _;
 use magpie_task::Live;
 
 use super::address_clashes::AddressClashes;
@@ -212,18 +213,7 @@ impl NodeConfig {
         let config = Self {
             cluster,
             cluster_secret,
-            broker: magpie_broker::Config {
-                listener: settings.listener.clone(),
-                listeners: settings.listeners.clone(),
-                connection: magpie_broker::ConnectionConfig::default(),
-                session: settings.session.clone(),
-                auth: settings.auth.clone(),
-                publish_check: settings.publish_check.clone(),
-                mailbox: settings.mailbox.clone(),
-                history: settings.history.clone(),
-                sys_topics: settings.sys_topics.clone(),
-                websocket: settings.websocket.clone(),
-            },
+            broker: settings.of_broker(),
             http: magpie_admin::Config {
                 memory: magpie_broker::Memory::default(),
                 listen: settings.http_listen,
@@ -268,8 +258,11 @@ impl NodeConfig {
                 "is empty; leave it out to use the host name".to_owned(),
             );
         }
-        for (key, what) in settings.http.problems() {
-            report(&format!("http.{key}"), what.to_owned());
+        let mut bounds = Vec::new();
+        settings.check_bounds(&mut bounds);
+        settings.http.check_bounds(&mut bounds);
+        for problem in bounds {
+            report(&problem.key, problem.what);
         }
         let tls = [
             ("cluster_tls_cert", &settings.cluster_tls_cert),

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use magpie_config::Scope;
 use serde_json::Value;
 
 use super::cluster_wide::canonical;
@@ -118,14 +119,14 @@ pub fn reference() -> String {
         );
         for key in keys::of_section(section) {
             let meaning = key
-                .documentation()
+                .documentation
                 .replace("\n\n", "<br>")
                 .replace('|', "\\|");
-            let mark = match key {
-                _ if key.is_cluster_wide() => " ◆",
-                _ if key.must_be_equal() => " ≡",
-                _ if key.is_reloaded() => " ↻",
-                _ => "",
+            let mark = match key.scope {
+                Scope::ClusterWide => " ◆",
+                Scope::Equal => " ≡",
+                Scope::Reloaded => " ↻",
+                Scope::Local | Scope::Fixed => "",
             };
             let _ = writeln!(
                 page,
@@ -139,36 +140,17 @@ pub fn reference() -> String {
 }
 
 fn default(key: Key) -> String {
-    let of_listener = match key.name {
-        "listen" => Some("required"),
-        "auth" => Some("`auth.order`"),
-        "allow_anonymous" => Some("`false` if `auth` is set, or else as at the top level"),
-        "tls_cert" | "tls_key" => Some("as at the top level"),
-        "tls_client_cert" => Some("`\"required\"`"),
-        "tls_alpn" => Some("`[\"mqtt\"]`, or `[\"http/1.1\"]` for `wss`"),
-        _ => None,
-    };
-    if let Some(text) = of_listener.filter(|_| key.section == keys::LISTENER) {
+    if let Some(text) = key.default_text {
         return text.to_owned();
     }
-    match (key.name, key.default()) {
-        // Differs from machine to machine.
-        ("node_name", _) => "the host name".to_owned(),
-        ("allow_anonymous", _) => "yes on loopback".to_owned(),
-        ("cluster_advertise", _) => "same as `cluster_listen`".to_owned(),
-        // Derived from `pause_max`; these are the values for its default.
-        ("heartbeat", _) => "derived: `\"200ms\"`".to_owned(),
-        ("election_timeout", _) => "derived: `\"500ms\"`".to_owned(),
-        ("quorum_lost_after", _) => "derived: `\"1500ms\"`".to_owned(),
-        ("down_after", _) => "derived: `\"10s\"`".to_owned(),
-        ("slow_after", _) => "derived: `\"50ms\"`".to_owned(),
-        (_, None) => "off".to_owned(),
-        (_, Some(Value::Array(elements))) if elements.is_empty() => "none".to_owned(),
-        (_, Some(value)) if key.value_type == "Duration" => {
+    match keys::default(key) {
+        None => "off".to_owned(),
+        Some(Value::Array(elements)) if elements.is_empty() => "none".to_owned(),
+        Some(value) if key.value_type == "Duration" => {
             format!("`{}`", canonical(key.value_type, &value))
         }
-        (_, Some(Value::String(text))) => format!("`\"{}\"`", plain_size(&text)),
-        (_, Some(value)) => format!("`{value}`"),
+        Some(Value::String(text)) => format!("`\"{}\"`", plain_size(&text)),
+        Some(value) => format!("`{value}`"),
     }
 }
 

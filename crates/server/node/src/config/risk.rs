@@ -2,37 +2,29 @@
 
 use std::cmp::Reverse;
 
+use magpie_config::Risk;
 use serde_json::Value;
 
 use super::cluster_wide::{duration, size};
-
-const JUMPS: &str = "after a jump of all clocks, messages expire and are published sooner, even if the clocks are wrong";
-const QUEUED: &str = "queued messages beyond the new limit are deleted";
-const RECORD: &str = "older erasures are deleted from the record, so a restore can undo them";
-const REVOCATIONS: &str = "revocations of tokens end sooner, and each that ends refuses the older tokens of all users, also if the limit is raised again";
-const SESSIONS: &str = "sessions are deleted sooner, with their queued messages";
+use super::keys;
 
 /// The data that is lost if a setting changes like this.
 pub(crate) fn loss(name: &str, from: &Value, to: &Value) -> Option<&'static str> {
-    let age = |value| duration(value).filter(|it| !it.is_zero());
-    let (is_lowered, loss) = match name {
-        "cluster.message_hold_bytes" | "cluster.session_bytes_max" => {
-            (size(to) < size(from), QUEUED)
-        }
-        "cluster.message_hold_age" => (is_stricter(age(to), age(from)), QUEUED),
-        "auth.jwt_lifetime_max" => (is_stricter(age(to), age(from)), REVOCATIONS),
-        "cluster.clock_hold" => (duration(to) < duration(from), JUMPS),
-        "cluster.retention" => {
+    let key = keys::find(name)?;
+    let amount = |value: &Value| match key.value_type {
+        "Duration" => duration(value).map(|it| it.as_nanos()),
+        _ => size(value).map(u128::from),
+    };
+    let limit = |value| amount(value).filter(|it| *it > 0);
+    match key.risk? {
+        Risk::Lowering(loss) if key.value_type == "RetentionRule" => {
             let old = from.as_array()?;
             let is_new = |rule| !old.iter().any(|it| keeps_as_much(rule, it));
-            (to.as_array()?.iter().any(is_new), QUEUED)
+            to.as_array()?.iter().any(is_new).then_some(loss)
         }
-        "cluster.erasure_record_age" => (duration(to) < duration(from), RECORD),
-        "cluster.erasure_record_bytes" => (size(to) < size(from), RECORD),
-        "session.session_expiry_max" => (duration(to) < duration(from), SESSIONS),
-        _ => return None,
-    };
-    is_lowered.then_some(loss)
+        Risk::Lowering(loss) => (amount(to) < amount(from)).then_some(loss),
+        Risk::Limiting(loss) => is_stricter(limit(to), limit(from)).then_some(loss),
+    }
 }
 
 /// Decides between files that have never agreed: the value that deletes least, and then the most

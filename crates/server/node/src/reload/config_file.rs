@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_admin::api::reload::{FileProblem, Reloaded};
+use magpie_config::Scope;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
@@ -83,8 +84,7 @@ impl ConfigFile {
         info!(settings = ?changed, "reloaded the configuration file");
         report.reloaded.extend(changed);
         self.settings.send_modify(|it| {
-            it.broker.copy_rates(&config.broker);
-            it.broker.session.mqtt3_over_limit = config.broker.session.mqtt3_over_limit;
+            it.broker.copy_scope(&config.broker, Scope::Reloaded);
             if shares {
                 it.votes.clone_from(&config.start_values.votes);
             }
@@ -97,7 +97,7 @@ impl ConfigFile {
     /// The settings that a reload of this file applies.
     fn changes(&self, file: &StartValues, shares: bool) -> BTreeSet<String> {
         let own = self.applied.differences(file).into_iter();
-        let own = own.filter(|(_, key)| key.is_reloaded());
+        let own = own.filter(|(_, key)| key.scope == Scope::Reloaded);
         let votes = &self.settings.borrow().votes;
         let voted = votes.keys().chain(file.votes.keys());
         let voted = voted.filter(|it| shares && votes.get(*it) != file.votes.get(*it));
@@ -106,8 +106,8 @@ impl ConfigFile {
 
     fn report_restarts(&self, file: &StartValues, shares: bool, report: &mut Reloaded) {
         for (path, key) in self.at_start.differences(file) {
-            let is_applied = key.is_reloaded() || (shares && key.is_cluster_wide());
-            if key.is_fixed() {
+            let is_applied = key.scope == Scope::Reloaded || (shares && key.is_cluster_wide());
+            if key.scope == Scope::Fixed {
                 let message =
                     "is fixed when the cluster forms, so not even a restart applies the change";
                 add_warning(report, path, message.to_owned());

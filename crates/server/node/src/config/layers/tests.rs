@@ -114,13 +114,14 @@ fn every_list_is_taken_as_a_text_with_commas() {
     )];
     let origins = good("", &variables, &[]).websocket.origins;
     assert_eq!(origins, ["https://a.example", "https://b.example"]);
-    let is_list = |key: &Key| key.default().is_some_and(|default| default.is_array());
+    let is_list = |key: &Key| keys::default(key).is_some_and(|default| default.is_array());
     for key in keys::known().filter(is_list) {
         let text = match key.name {
             "trusted_proxies" => "10.0.0.0/24, ::1",
             _ => "jwt, users",
         };
-        let (_directory, layers) = layers("", &[(&key.variable(), text)], &[]);
+        let variable = keys::variable_of(&key.path());
+        let (_directory, layers) = layers("", &[(&variable, text)], &[]);
         // Its elements are tables.
         let is_for_files = key.path() == "cluster.retention";
         assert_eq!(settings(&layers).is_err(), is_for_files, "{}", key.path());
