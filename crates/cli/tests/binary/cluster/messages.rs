@@ -8,7 +8,38 @@ use tokio::time::timeout;
 
 use super::probes::{next, reached};
 
+const VERSIONS: [ProtocolVersion; 2] = [ProtocolVersion::V3_1_1, ProtocolVersion::V5];
 const QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
+
+/// The bursts of the stored plans are too short to fill the window of a stream.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_thousand_pipelined_arrive_in_order() {
+    let cluster = Cluster::shared();
+    for version in VERSIONS {
+        for qos in QOS {
+            let mut subscriber = cluster.nodes[2].client(version).await;
+            let topic = format!("order/{version:?}/{qos:?}");
+            subscriber.subscribe(topic.as_str(), qos).await.unwrap();
+            if qos == QoS::AtMostOnce {
+                let subscriber = std::slice::from_mut(&mut subscriber);
+                reached(&cluster.nodes[..1], &[&topic], subscriber).await;
+            }
+            let publisher = cluster.nodes[0].client(version).await;
+            let mut pending = Vec::new();
+            for number in 0..1000 {
+                let sent =
+                    publisher.publish_queued(topic.as_str(), number.to_string(), qos, false, None);
+                pending.push(sent.await.unwrap());
+            }
+            for sent in pending {
+                assert!(!sent.outcome().await.unwrap().is_error());
+            }
+            let got: Vec<String> = take(&mut subscriber, 1000).await.iter().map(text).collect();
+            let expected: Vec<String> = (0..1000).map(|number| number.to_string()).collect();
+            assert_eq!(got, expected, "{topic}");
+        }
+    }
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_payloads_arrive_whole() {
