@@ -295,16 +295,6 @@ impl Keeper {
             held_jump_ms: (time.first - time.second) / 1000,
         }
     }
-
-    /// Another node whose system clock disagrees with the first reading, by a sample of at most this age.
-    #[must_use]
-    pub fn disagreeing(&self, now_us: i64, age_max: Duration) -> Option<u64> {
-        let first = self.readings().first;
-        let from_us = now_us - micros(age_max);
-        self.samples.iter().find_map(|(node, it)| {
-            (it.asked_us >= from_us && it.system.distance(first) > JUMP_US).then_some(*node)
-        })
-    }
 }
 
 #[cfg(test)]

@@ -271,7 +271,7 @@ impl Formation {
         let addresses: Vec<_> = addresses
             .map(|known| (NodeId(known.node), known.address))
             .collect();
-        let version = Version(reply.version).max(Version::FIRST);
+        let version = Version(reply.version);
         let _one = self.adoption_lock.lock().await;
         if self.node.file.cluster().is_some() {
             return Ok(());

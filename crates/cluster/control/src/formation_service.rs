@@ -245,8 +245,8 @@ impl Calls for FormationService {
         request: Request<proto::JoinRequest>,
     ) -> Result<Response<proto::JoinReply>, Status> {
         let member: Member = from_json(&request.get_ref().member)?;
-        let peer = request.extensions().get::<Peer>().copied();
-        if peer.map(|peer| peer.node) != Some(member.id) {
+        let Peer { node, newest, .. } = Peer::of(&request)?;
+        if node != member.id {
             return Err(Status::invalid_argument(
                 "the joining member does not match the caller",
             ));
@@ -264,7 +264,6 @@ impl Calls for FormationService {
             Ok(Response::new(reply))
         };
         let (version, raise) = self.control.state(|state| (state.version(), state.raise()));
-        let newest = peer.map_or(Version::FIRST, |peer| peer.newest);
         // A new member that cannot read the target format would block the upgrade forever.
         let wanted = raise.map_or(version, |raise| raise.to);
         if newest < wanted {
@@ -323,15 +322,11 @@ impl Calls for FormationService {
         &self,
         request: Request<proto::AnnounceRequest>,
     ) -> Result<Response<proto::ProposeReply>, Status> {
-        // Release 0.6.0 allows no time for the call back, so on long links it would never succeed.
-        let awaits_call = Peer::of(&request)?.newest >= Version::DIAL_BACK;
         let (member, previous) = self.announced_by(request)?;
         if let Some(refusal) = self.refuse_clone(&member).await? {
             return Ok(Response::new(reply_of(0, &refusal)));
         }
-        if awaits_call {
-            self.dial_back(&member, previous).await?;
-        }
+        self.dial_back(&member, previous).await?;
         let command = ControlCommand::Announce { member, previous };
         match self.control.propose(command).await {
             Ok((index, answer)) => Ok(Response::new(reply_of(index, &answer))),

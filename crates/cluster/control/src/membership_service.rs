@@ -78,13 +78,6 @@ impl Calls for MembershipService {
         self.node.guard.answer_each(request, self.stopped(), answer)
     }
 
-    async fn probe(
-        &self,
-        _: Request<proto::ProbeRequest>,
-    ) -> Result<Response<proto::ProbeReply>, Status> {
-        Ok(Response::new(proto::ProbeReply {}))
-    }
-
     type StreamProbeStream = Replies<proto::ProbeReply>;
 
     async fn stream_probe(
@@ -101,14 +94,6 @@ impl Calls for MembershipService {
     ) -> Result<Response<proto::ProposeReply>, Status> {
         let command = request.into_inner().command;
         Ok(Response::new(self.control.propose_here(command).await))
-    }
-
-    async fn control_index(
-        &self,
-        request: Request<proto::ControlIndexRequest>,
-    ) -> Result<Response<proto::ControlIndexReply>, Status> {
-        let reply = self.answer_control_index(Peer::of(&request)?).await?;
-        Ok(Response::new(reply))
     }
 
     type StreamControlIndexStream = Replies<proto::ControlIndexReply>;

@@ -8,7 +8,7 @@ use magpie_partitions::interface::group_ids::{CONTROL, group_of};
 use magpie_raft::GroupId;
 use magpie_rpc::Purpose;
 use magpie_state::control::Zones;
-use magpie_state::{Incarnation, NodeId, NodeIncarnation};
+use magpie_state::{Incarnation, NodeId, NodeIncarnation, Version};
 use magpie_task::OpaqueArc;
 use tokio::time::{Instant, timeout};
 use tonic::Code;
@@ -106,8 +106,7 @@ impl Pinger {
             ..Default::default()
         };
         let open = |all| async { client().stream_ping(all).await };
-        let unary = |one| async { client().ping(one).await };
-        let call = self.members.pings.call(node, request, open, unary);
+        let call = self.members.pings.call(node, request, open);
         let mut call = pin!(timeout(self.node.config.quorum_lost_after, call));
         let outcome = match timeout(self.relays.ping_late_after(), &mut call).await {
             Ok(outcome) => outcome,
@@ -185,18 +184,18 @@ impl Pinger {
             is_returning: reply.is_returning,
             is_recovering: reply.is_recovering,
             load: reply.load.map_or_else(Load::default, Load::from),
-            supported_versions: SupportedVersions::of(
-                reply.newest,
-                reply.confirmed,
-                &reply.release,
-            ),
+            supported_versions: SupportedVersions {
+                newest: Version(reply.newest),
+                confirmed: reply.confirmed,
+                release: reply.release.clone(),
+            },
             digests: reply.digests.iter().map(read_digest).collect(),
             build: reply.build.clone(),
             zone: Zones::is_name(&reply.zone).then(|| reply.zone.clone()),
-            vitals: reply.vitals.clone(),
+            vitals: reply.vitals.clone().unwrap_or_default(),
             control_applied: reply.control_applied,
             is_caller_set_aside: reply.is_caller_set_aside,
-            holes: reply.history.as_ref().map(history_copies::decode),
+            holes: history_copies::decode(reply.history.iter().flat_map(|it| &it.replicas)),
             former: None,
         }
     }

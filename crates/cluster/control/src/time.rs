@@ -39,8 +39,6 @@ pub struct Timekeeper {
 
 struct Known {
     keeper: Keeper,
-    /// The members whose last reply had no cluster time, because they run release 0.6.0.
-    older: BTreeSet<NodeId>,
     /// When this incarnation first had a quorum. The grace begins then.
     quorum_at: Option<Instant>,
 }
@@ -80,7 +78,6 @@ impl Timekeeper {
             tls,
             known: Arc::new(Mutex::new(Known {
                 keeper,
-                older: BTreeSet::new(),
                 quorum_at: None,
             })),
             changed: Arc::default(),
@@ -117,7 +114,6 @@ impl Timekeeper {
         let mut known = self.known.lock();
         if !members.is_empty() {
             known.keeper.retain(|node| members.contains(&NodeId(node)));
-            known.older.retain(|node| members.contains(node));
         }
         if has_quorum {
             known.quorum_at.get_or_insert_with(Instant::now);
@@ -158,23 +154,17 @@ impl Timekeeper {
 
     /// Takes a sample from a reply that has just arrived.
     pub(crate) fn learn(&self, node: NodeId, round_trip: Duration, reply: &proto::PingReply) {
-        let clocks = reply.clocks.as_ref();
+        let clocks = reply.clocks.unwrap_or_default();
         let report = Report {
-            system_ms: clocks.map_or(reply.wall_ms, |it| it.system_ms),
+            system_ms: clocks.system_ms,
             first_ms: reply.wall_ms,
-            second_ms: clocks.and_then(|it| it.second_ms),
-            held: clocks.and_then(|it| it.held_ms).map(Duration::from_millis),
-            is_resumed: clocks.is_some_and(|it| it.is_resumed),
-            is_agreed: clocks.is_some_and(|it| it.is_agreed),
+            second_ms: clocks.second_ms,
+            held: clocks.held_ms.map(Duration::from_millis),
+            is_resumed: clocks.is_resumed,
+            is_agreed: clocks.is_agreed,
         };
         let sample = Sample::new(report, round_trip, self.clock.monotonic_us());
-        let mut known = self.known.lock();
-        known.keeper.learn(node.0, sample);
-        if clocks.is_some() {
-            known.older.remove(&node);
-        } else {
-            known.older.insert(node);
-        }
+        self.known.lock().keeper.learn(node.0, sample);
     }
 
     /// The first reading and the other clocks, for the reply to a ping.
@@ -214,20 +204,6 @@ impl Timekeeper {
         } else {
             Some(TimeObjection::Waiting)
         }
-    }
-
-    /// Why this node must not stop. A node of release 0.6.0 is not ready if its own clock is wrong,
-    /// or those of half the nodes that it reaches. So a stop could leave no node ready.
-    pub(crate) fn stop_objection(&self) -> Option<String> {
-        let known = self.known.lock();
-        let age_max = self.node.config.quorum_lost_after;
-        let wrong = known.keeper.disagreeing(self.clock.monotonic_us(), age_max);
-        let node = wrong.filter(|_| !known.older.is_empty())?;
-        drop(known);
-        Some(format!(
-            "the clock of {} is wrong, and a node of release 0.6.0 depends on the clocks: correct it first",
-            self.control.name_of(NodeId(node))
-        ))
     }
 }
 

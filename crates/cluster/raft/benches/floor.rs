@@ -91,7 +91,6 @@ macro_rules! follower {
 
 follower! {
     append(AppendRequest) -> AppendReply;
-    heartbeats(proto::HeartbeatsRequest) -> proto::HeartbeatsReply;
     stream_heartbeats(Streaming<proto::HeartbeatsRequest>) -> Self::StreamHeartbeatsStream;
     vote(proto::VoteRequest) -> proto::VoteReply;
     pre_vote(proto::VoteRequest) -> proto::VoteReply;

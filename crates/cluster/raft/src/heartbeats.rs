@@ -11,7 +11,7 @@ use magpie_rpc::CallStreams;
 use magpie_state::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::proto::{
     AppendReply, AppendRequest, Heartbeat, HeartbeatResult, HeartbeatsReply, HeartbeatsRequest,
@@ -100,8 +100,7 @@ impl Heartbeats {
         batch: HeartbeatsRequest,
     ) -> Result<HeartbeatsReply, Status> {
         let open = |all| async { client.clone().stream_heartbeats(all).await };
-        let unary = |one| async { client.clone().heartbeats(one).await };
-        self.streams.call(node, batch, open, unary).await
+        self.streams.call(node, batch, open).await
     }
 
     async fn send_extra(self: Arc<Self>, node: u64, within: Duration) {
@@ -115,9 +114,8 @@ impl Heartbeats {
 }
 
 impl Follower {
-    /// Sends a heartbeat with others. `None` if the caller must send it alone: between rounds,
-    /// because it got no reply; or because the node's release takes no batches. `within` is the
-    /// timeout between rounds.
+    /// Sends a heartbeat with others. `None` if it got no reply between rounds, so that the caller
+    /// must send it alone. `within` is the timeout between rounds.
     pub(super) async fn send(
         &self,
         client: &Client,
@@ -181,7 +179,6 @@ impl Batch {
         };
         let call = all.call(NodeId(self.node), &self.client, request);
         let results = match tokio::time::timeout(within, call).await {
-            Ok(Err(status)) if status.code() == Code::Unimplemented => return,
             Ok(Ok(reply)) => reply.results,
             Ok(Err(_)) | Err(_) => Vec::new(),
         };

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use openraft::RaftMetrics;
 
 use super::config::Config;
-use super::entry::{LogId, Types};
+use super::entry::Types;
 use super::log_store::LogStore;
 
 /// The lowest index that a member of one group may lack.
@@ -24,12 +24,9 @@ impl NeededFrom {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Takes the index from a heartbeat. Release 0.5.0 sends none, so its members count as current.
-    pub(super) fn follow(&self, reported: Option<u64>, committed: Option<LogId>) {
-        let uncommitted = committed.map(|it| it.index.saturating_add(1));
-        if let Some(index) = reported.or(uncommitted) {
-            self.0.store(index, Ordering::Relaxed);
-        }
+    /// Takes the index from a heartbeat.
+    pub(super) fn follow(&self, index: u64) {
+        self.0.store(index, Ordering::Relaxed);
     }
 
     /// Derives the index from the members' progress, if this replica leads. A member that has not

@@ -22,7 +22,7 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 use tonic::service::interceptor::InterceptedService;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 pub(super) use self::replica::ReplicaGuard;
 use super::entry::Types;
@@ -127,10 +127,7 @@ impl Registry {
     pub async fn compare(&self, channels: &Channels, node: NodeId) -> Result<(), Status> {
         let mut client = LineagesClient::new(channels.to(node, Purpose::Control))
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let reply = match client.list(LineagesRequest {}).await {
-            Err(status) if status.code() == Code::Unimplemented => return Ok(()),
-            reply => reply?.into_inner(),
-        };
+        let reply = client.list(LineagesRequest {}).await?.into_inner();
         let handlers = self.handlers();
         let shared = handlers.iter().filter_map(|it| {
             let replica = reply.replicas.get(&it.guard().group().0)?;

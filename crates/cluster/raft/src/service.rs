@@ -357,9 +357,8 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
             self.candidacy.receive_entries(&request.entries);
             let committed = request.leader_commit;
             let answer = self.raft.append_entries(request).await.map_err(stopped)?;
-            if answer.is_ok() {
-                let known = self.guard.store.needed_from();
-                known.follow(needed_from, committed);
+            if let (Ok(_), Some(index)) = (&answer, needed_from) {
+                self.guard.store.needed_from().follow(index);
             }
             // A heartbeat names the last entry that this replica has acknowledged.
             if matches!(answer, Err(AppendError::Conflict { .. })) {
@@ -372,8 +371,7 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
 
     fn vote(&self, request: VoteRequest, pre: bool) -> BoxFuture<'_, Result<VoteReply, Status>> {
         Box::pin(async move {
-            let own = self.raft.server_metrics().borrow_watched().vote;
-            let request = wire::to_vote_request(request, own)?;
+            let request = wire::to_vote_request(request)?;
             self.guard.check_candidate(&request)?;
             let reply = if pre {
                 self.raft.pre_vote(request).await
@@ -483,15 +481,6 @@ impl RaftRpcs for Service {
     ) -> Result<Response<AppendReply>, Status> {
         let group = self.registry.find(&request)?;
         respond(group.heartbeat(request.into_inner()), group.span()).await
-    }
-
-    async fn heartbeats(
-        &self,
-        request: Request<HeartbeatsRequest>,
-    ) -> Result<Response<HeartbeatsReply>, Status> {
-        let caller = Peer::of(&request)?.node;
-        let reply = self.registry.reply_to(caller, request.into_inner()).await;
-        Ok(Response::new(reply))
     }
 
     type StreamHeartbeatsStream = BoxStream<'static, Result<HeartbeatsReply, Status>>;

@@ -30,7 +30,7 @@ use super::wire::Client;
 
 /// The approximate size of a chunk of rows.
 const CHUNK_BYTES: Size<usize> = Size::new(256 << 10, "log read", 300);
-/// A longer chunk is split into several messages. Release 0.2.0 takes whole rows only, so a chunk that fits into one message is never split.
+/// A longer chunk is split into several messages.
 const PART_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 16;
 /// The minimum average throughput of a transfer, enforced after a grace period.
 const BYTES_PER_S_MIN: u64 = 1 << 20;

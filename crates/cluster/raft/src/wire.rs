@@ -48,9 +48,8 @@ pub(super) fn to_log_id(id: proto::LogId) -> LogId {
 
 /// Whether the leader with this vote can know that the entry is committed, which requires that the entry is not from a later term.
 ///
-/// A stalled node of an older release can pair its old vote with a later commit index, and any node can pair it with a later checkpoint
-/// (ADR 43). A follower that accepted the pair would apply entries that a later leader has replaced. Both sender and receiver check this,
-/// because nodes of release 0.2.0 do not.
+/// A stalled node can pair its old vote with a later checkpoint (ADR 43). A follower that accepted the pair would apply entries that a
+/// later leader has replaced, so both sender and receiver check this.
 pub(super) fn is_known_to(vote: &Vote, committed: &LogId) -> bool {
     entry::term_of(committed) <= vote.leader_id.term
 }
@@ -134,24 +133,16 @@ pub(super) fn vote_request(request: &VoteRequest<Types>) -> proto::VoteRequest {
     proto::VoteRequest {
         vote: Some(vote(&request.vote)),
         last_log: request.last_log_id.as_ref().map(log_id),
-        leadership_transfer: request.leadership_transfer_from.is_some(),
         transfer_from: request.leadership_transfer_from.as_ref().map(vote),
     }
 }
 
-/// `own` is the receiver's vote. Releases up to 0.4.0 flag a transfer without naming the leader, which then counts as the receiver's.
-pub(super) fn to_vote_request(
-    request: proto::VoteRequest,
-    own: Vote,
-) -> Result<VoteRequest<Types>, Status> {
-    let leadership_transfer_from = match request.transfer_from {
-        None => request.leadership_transfer.then_some(own),
-        from => Some(to_vote(from)?),
-    };
+pub(super) fn to_vote_request(request: proto::VoteRequest) -> Result<VoteRequest<Types>, Status> {
+    let transfer_from = request.transfer_from.map(|from| to_vote(Some(from)));
     Ok(VoteRequest {
         vote: to_vote(request.vote)?,
         last_log_id: request.last_log.map(to_log_id),
-        leadership_transfer_from,
+        leadership_transfer_from: transfer_from.transpose()?,
     })
 }
 

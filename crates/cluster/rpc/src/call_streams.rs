@@ -9,7 +9,7 @@ use magpie_state::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
 use super::guard::{Guard, Peer};
 
@@ -32,63 +32,46 @@ struct Pool<Q, R> {
 
 struct Idle<Q, R> {
     node: NodeId,
-    /// `None` if the node's release lacks the streaming method. An attempt for each call would
-    /// double the round trips that pings and probes measure.
-    stream: Option<(mpsc::Sender<Q>, Streaming<R>)>,
+    stream: (mpsc::Sender<Q>, Streaming<R>),
     unused_rounds: u8,
 }
 
 impl<Q: Clone, R> CallStreams<Q, R> {
-    /// Sends a request to `node`, and returns the reply. `open` calls the streaming method, and
-    /// `unary` the method that older releases have in its place. The request may arrive twice.
+    /// Sends a request to `node`, and returns the reply. `open` calls the streaming method. The
+    /// request may arrive twice.
     ///
     /// If the caller stops waiting, the stream is closed, so that a late reply cannot be mistaken
     /// for that of a later request.
     ///
     /// # Errors
-    /// A new stream or the unary call has failed.
-    pub async fn call<O, U>(
+    /// A new stream has failed.
+    pub async fn call<O>(
         &self,
         node: NodeId,
         request: Q,
         open: impl FnOnce(ReceiverStream<Q>) -> O,
-        unary: impl FnOnce(Q) -> U,
     ) -> Result<R, Status>
     where
         O: Future<Output = Result<Response<Streaming<R>>, Status>>,
-        U: Future<Output = Result<Response<R>, Status>>,
     {
         let (idle, generation) = self.take(node);
-        let keep = |stream| self.keep(node, stream, generation);
-        let is_older = idle.as_ref().is_some_and(|it| it.stream.is_none());
         // An open stream may have failed or ended since its last use.
-        if let Some((requests, mut replies)) = idle.and_then(|it| it.stream)
+        if let Some((requests, mut replies)) = idle.map(|it| it.stream)
             && requests.try_send(request.clone()).is_ok()
             && let Ok(Some(reply)) = replies.message().await
         {
-            keep(Some((requests, replies)));
+            self.keep(node, (requests, replies), generation);
             return Ok(reply);
         }
-        if !is_older {
-            let (requests, sent) = mpsc::channel(1);
-            // The channel is new, so it has capacity.
-            let _ = requests.try_send(request.clone());
-            match Box::pin(open(ReceiverStream::new(sent))).await {
-                Ok(replies) => {
-                    let mut replies = replies.into_inner();
-                    let reply = replies.message().await?;
-                    let reply = reply.ok_or_else(|| Status::unavailable("the node is stopping"))?;
-                    keep(Some((requests, replies)));
-                    return Ok(reply);
-                }
-                Err(status) if status.code() == Code::Unimplemented => {}
-                Err(status) => return Err(status),
-            }
-        }
-        // The restart of an upgrade makes a call fail, so the next one tries a stream again.
-        let reply = Box::pin(unary(request)).await?;
-        keep(None);
-        Ok(reply.into_inner())
+        let (requests, sent) = mpsc::channel(1);
+        // The channel is new, so it has capacity.
+        let _ = requests.try_send(request);
+        let opened = Box::pin(open(ReceiverStream::new(sent))).await?;
+        let mut replies = opened.into_inner();
+        let reply = replies.message().await?;
+        let reply = reply.ok_or_else(|| Status::unavailable("the node is stopping"))?;
+        self.keep(node, (requests, replies), generation);
+        Ok(reply)
     }
 
     /// Counts a round, and closes the streams that are no longer used.
@@ -113,7 +96,7 @@ impl<Q: Clone, R> CallStreams<Q, R> {
         (place.map(|at| pool.idle.remove(at)), pool.generation)
     }
 
-    fn keep(&self, node: NodeId, stream: Option<(mpsc::Sender<Q>, Streaming<R>)>, generation: u64) {
+    fn keep(&self, node: NodeId, stream: (mpsc::Sender<Q>, Streaming<R>), generation: u64) {
         let mut pool = self.0.lock();
         if pool.generation == generation {
             pool.idle.push(Idle {

@@ -288,10 +288,7 @@ fn parse(header: &str) -> Option<Peer> {
             "-" => None,
             hex => Some(NodeId(number(hex)?)),
         },
-        newest: match word() {
-            None => Version::FIRST,
-            Some(hex) => Version(u32::from_str_radix(hex, 16).ok()?),
-        },
+        newest: Version(u32::from_str_radix(word()?, 16).ok()?),
     })
 }
 

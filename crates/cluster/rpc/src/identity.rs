@@ -16,11 +16,10 @@ use tonic::{Request, Status};
 
 /// Metadata key that identifies the caller. Its value is a list of hex numbers separated by spaces: cluster id, node id, incarnation
 /// counter, incarnation nonce, target node id, and the newest data format that the caller can read. An unknown cluster or target is `-`.
-/// Release 0.1.0 neither sends nor reads the data format.
 pub(super) const PEER: &str = "magpie-peer";
 /// Metadata key of the cluster secret. Its value is `s` followed by the secret in hex.
 pub(super) const SECRET: &str = "magpie-secret";
-/// Metadata key of the second secret during a rotation, in the same form. Releases before 0.3.0 ignore it.
+/// Metadata key of the second secret during a rotation, in the same form.
 pub(super) const SECOND_SECRET: &str = "magpie-second-secret";
 
 /// The shared secret of a cluster. It does not implement `Debug`, so that it cannot end up in a log.

@@ -411,8 +411,6 @@ fn clocks_that_never_agree_give_no_time_and_no_early_timestamp() {
     cluster.nodes[2].ahead = 0;
     cluster.run(4 * SECOND, is_true);
     cluster.expect(0, 0);
-    let keeper = cluster.nodes[1].keeper.as_ref();
-    assert!(keeper.is_some_and(|it| it.disagreeing(cluster.now_us, Duration::MAX) == Some(0)));
 }
 
 #[test]

@@ -45,8 +45,7 @@ struct Outsider {
     id: NodeIncarnation,
     /// Whether it counts as a split.
     is_foreign: bool,
-    /// The first and the last answer of this incarnation.
-    since: Instant,
+    /// The last answer of this incarnation.
     answered: Instant,
 }
 
@@ -162,17 +161,11 @@ impl SeedCheck {
 
     fn record(&self, seed: &str, said: &NodeInfo, relation: Relation) {
         let mut outsiders = self.findings.outsiders.lock();
-        let (id, now) = (said.id(), Instant::now());
-        let before = outsiders.remove(seed).filter(|it| it.id == id);
-        let since = before.map_or(now, |it| it.since);
+        outsiders.remove(seed);
         let is_foreign = match relation {
             Relation::Harmless => return,
             Relation::OtherCluster | Relation::Copy => true,
-            Relation::Predecessor => said.is_ready == Some(true),
-            // Release 0.3.0 does not say whether it is ready, but would have been registered or fenced by now.
-            Relation::Unregistered => said
-                .is_ready
-                .unwrap_or_else(|| now - since > self.node.config.down_after),
+            Relation::Predecessor | Relation::Unregistered => said.is_ready,
         };
         let outsider = Outsider {
             seed: ForeignSeed {
@@ -181,10 +174,9 @@ impl SeedCheck {
                 cluster_id: said.cluster.unwrap_or_default().to_string(),
                 is_copy: said.cluster == self.node.identity.cluster(),
             },
-            id,
+            id: said.id(),
             is_foreign,
-            since,
-            answered: now,
+            answered: Instant::now(),
         };
         outsiders.insert(seed.to_owned(), outsider);
     }

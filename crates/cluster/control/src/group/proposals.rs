@@ -23,7 +23,7 @@ impl ControlGroup {
     /// [`Error::TooNew`] if the cluster's data format lacks the command, [`Error::NotProposed`] if no leader was found,
     /// [`Error::Unknown`] if the leader did not respond, [`Error::Stopping`].
     pub async fn propose(&self, command: ControlCommand) -> Result<(u64, ControlAnswer), Error> {
-        // The leader checks too, but an older release does not. A leader that refuses after this check only lags, so that is retried.
+        // The leader checks too. One that refuses after this check only lags, so that is retried.
         self.check_format(&command)?;
         let deadline = self.node.config.publish_deadline;
         let was_sent = AtomicBool::new(false);
@@ -162,13 +162,9 @@ impl ControlGroup {
         }
         let client = || MembershipClient::new(self.node.channels.to(leader, Purpose::Forwarding));
         let open = |all| async { client().stream_control_index(all).await };
-        let unary = |one| async move { client().control_index(one).await };
         let request = proto::ControlIndexRequest {};
-        match self.reads.call(leader, request, open, unary).await {
-            Ok(reply) => Some(reply.index).filter(|index| *index > 0),
-            // The leader runs release 0.2.0, so there are no API keys yet, and only they need a current policy.
-            Err(status) => (status.code() == tonic::Code::Unimplemented).then_some(0),
-        }
+        let reply = self.reads.call(leader, request, open).await.ok()?;
+        Some(reply.index).filter(|index| *index > 0)
     }
 
     /// `None` unless this node leads the control group with a quorum.

@@ -43,11 +43,10 @@ impl Health {
         pending.map(|group| format!("the node is still catching up with {}", name_of(group)))
     }
 
-    /// Why stopping this node now would cost a group its majority, a replica the source of its history, or other nodes their readiness.
+    /// Why stopping this node now would cost a group its majority, or a replica the source of its history.
     pub fn stop_objection(&self) -> Option<String> {
         self.majority_objection()
             .or_else(|| self.members.history_objection())
-            .or_else(|| self.time.stop_objection())
     }
 
     fn majority_objection(&self) -> Option<String> {

@@ -30,8 +30,8 @@ pub(crate) struct NodeInfo {
     pub(crate) founding: Option<Founding>,
     pub(crate) newest: Version,
     pub(crate) places: Vec<proto::Place>,
-    /// Whether it accepts clients; `None` before release 0.4.0.
-    pub(crate) is_ready: Option<bool>,
+    /// Whether it accepts clients.
+    pub(crate) is_ready: bool,
     /// Whether its cluster has a quorum, and does not list this node.
     pub(crate) is_caller_unknown: bool,
     /// Its setting `cluster_id`.
@@ -106,9 +106,9 @@ pub(crate) async fn hello(
             .filter_map(|it| cluster_of(it))
             .collect(),
         founding: Founding::from_bytes(&reply.founding).ok(),
-        newest: Version(reply.newest).max(Version::FIRST),
+        newest: Version(reply.newest),
         places: reply.places,
-        is_ready: reply.is_ready,
+        is_ready: reply.is_ready == Some(true),
         is_caller_unknown: reply.is_caller_unknown,
         required_cluster: cluster_of(&reply.required_cluster),
     })

@@ -19,7 +19,7 @@ const HOLES_MAX: usize = 16;
 /// The holes of a member's replicas. A replica that has never been current is absent.
 pub(crate) type Holes = HashMap<PartitionId, Vec<Hole>>;
 
-pub(crate) fn decode(copies: &proto::HistoryCopies) -> Holes {
+pub(crate) fn decode<'a>(copies: impl Iterator<Item = &'a proto::HistoryCopy>) -> Holes {
     let hole = |it: &proto::HistoryHole| Hole {
         series: it.series,
         span: Span {
@@ -28,7 +28,7 @@ pub(crate) fn decode(copies: &proto::HistoryCopies) -> Holes {
         },
         is_awaited: it.is_awaited,
     };
-    let replicas = copies.replicas.iter().filter_map(|it| {
+    let replicas = copies.filter_map(|it| {
         let partition = PartitionId(it.partition.try_into().ok()?);
         Some((
             partition,
@@ -61,8 +61,8 @@ impl Members {
     }
 
     /// The members of a partition's group that have yet to report a complete copy of its history.
-    /// Awaited history counts once one of them has it. A member that has never answered, or runs a
-    /// release before 0.7.0, counts as complete.
+    /// Awaited history counts once one of them has it. A member that has never answered counts as
+    /// complete.
     pub(crate) fn lacking_history(&self, partition: PartitionId) -> Vec<NodeId> {
         let Some(report) = self.peers.report_of(group_of(partition)) else {
             return Vec::new();

@@ -40,8 +40,6 @@ pub struct Load {
     pub sessions_waiting: u64,
     /// Retained messages, in the partitions that the node leads.
     pub retained: u64,
-    /// A digest of the settings of the publish check and of chats, which nodes of release 0.4.0 compare; 0 if none is set.
-    pub settings_digest: u32,
 }
 
 /// The load that a member last reported.
@@ -148,7 +146,6 @@ impl From<Load> for proto::Load {
             messages_dropped: load.messages_dropped,
             sessions_waiting: load.sessions_waiting,
             retained: load.retained,
-            settings_digest: load.settings_digest,
         }
     }
 }
@@ -166,7 +163,6 @@ impl From<proto::Load> for Load {
             messages_dropped: load.messages_dropped,
             sessions_waiting: load.sessions_waiting,
             retained: load.retained,
-            settings_digest: load.settings_digest,
         }
     }
 }

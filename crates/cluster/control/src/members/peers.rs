@@ -56,16 +56,16 @@ pub(crate) struct Answer {
     pub(crate) build: String,
     /// Its configured zone.
     pub(crate) zone: Option<String>,
-    /// The results of its probes; `None` before release 0.6.0.
-    pub(crate) vitals: Option<Vitals>,
+    /// The results of its probes.
+    pub(crate) vitals: Vitals,
     /// An index of the control log that it has applied.
     pub(crate) control_applied: u64,
     /// Whether its control state has this node set aside.
     pub(crate) is_caller_set_aside: bool,
     /// Whether a replica may lack committed entries after a restart or a rollback.
     pub(crate) is_recovering: bool,
-    /// The history that its replicas lack; `None` before release 0.7.0.
-    pub(crate) holes: Option<Holes>,
+    /// The history that its replicas lack.
+    pub(crate) holes: Holes,
     /// The previous incarnation, and the time of its last reply. Set by [`Peers::answered`].
     pub(crate) former: Option<(NodeIncarnation, Instant)>,
 }
@@ -79,20 +79,6 @@ pub(crate) struct SupportedVersions {
     pub(crate) confirmed: u64,
     /// The release that it runs.
     pub(crate) release: String,
-}
-
-impl SupportedVersions {
-    /// Reads the fields of a ping reply. Release 0.1.0 leaves them empty.
-    pub(crate) fn of(newest: u32, confirmed: u64, release: &str) -> Self {
-        Self {
-            newest: Version(newest).max(Version::FIRST),
-            confirmed,
-            release: match release {
-                "" => String::from("0.1.0"),
-                release => release.to_owned(),
-            },
-        }
-    }
 }
 
 /// A leader's report of its group's members.
@@ -133,12 +119,9 @@ impl Peers {
         if let Some(mut answer) = answer {
             let mut before = known.answers.remove(&node);
             // A replica reports nothing while it catches up after a restart.
-            if let Some(holes) = &mut answer.holes {
-                let earlier = before.as_mut().and_then(|it| it.holes.take());
-                for (partition, earlier) in earlier.into_iter().flatten() {
-                    if answer.hosted.contains(&group_of(partition)) {
-                        holes.entry(partition).or_insert(earlier);
-                    }
+            for (partition, earlier) in before.iter_mut().flat_map(|it| it.holes.drain()) {
+                if answer.hosted.contains(&group_of(partition)) {
+                    answer.holes.entry(partition).or_insert(earlier);
                 }
             }
             if let Some(before) = before.as_ref().filter(|it| it.id == answer.id) {
@@ -255,7 +238,7 @@ impl Peers {
         age: Duration,
         read: impl FnOnce(&Holes) -> T,
     ) -> Option<T> {
-        self.recent(node, age, |answer| answer.holes.as_ref().map(read))?
+        self.recent(node, age, |answer| read(&answer.holes))
     }
 
     /// Whether `node` said that it has a replica of `group`.
@@ -283,7 +266,7 @@ impl Peers {
 
     /// The vitals of this incarnation, if it answered within the last `age`.
     pub(crate) fn vitals(&self, id: NodeIncarnation, age: Duration) -> Option<Vitals> {
-        self.recent(id.node, age, |it| it.vitals.clone().filter(|_| it.id == id))?
+        self.recent(id.node, age, |it| (it.id == id).then(|| it.vitals.clone()))?
     }
 
     /// An index of the control log that `node` is known to have applied.
@@ -394,11 +377,11 @@ mod tests {
             digests: HashMap::new(),
             build: String::new(),
             zone: None,
-            vitals: None,
+            vitals: Vitals::default(),
             control_applied: 0,
             is_caller_set_aside: false,
             is_recovering: false,
-            holes: None,
+            holes: Holes::new(),
             former: None,
         };
         let start = Instant::now();

@@ -17,7 +17,6 @@ use magpie_task::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, timeout};
-use tonic::Code;
 
 use super::delays::{Delays, WEIGHT_MAX, millis};
 use super::relay::Relays;
@@ -257,12 +256,8 @@ impl Prober {
     ) {
         let client = || MembershipClient::new(self.members.node.channels.to(id.node, purpose));
         let open = |all| async { client().stream_probe(all).await };
-        let unary = |one| async move { client().probe(one).await };
-        // HTTP/2 keep-alive ends a call on a dead connection. An older release lacks the call.
-        while let Err(status) = stream.call(id.node, ProbeRequest {}, open, unary).await
-            && status.code() != Code::Unimplemented
-            && self.is_probed(id)
-        {
+        // HTTP/2 keep-alive ends a call on a dead connection.
+        while stream.call(id.node, ProbeRequest {}, open).await.is_err() && self.is_probed(id) {
             Backoff::Background.pause().await;
         }
     }

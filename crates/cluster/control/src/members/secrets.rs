@@ -1,7 +1,7 @@
 //! Replaces the cluster secrets, and tracks whether the other nodes have the same ones.
 //!
 //! Every call presents the caller's secrets, and every member pings every other. So this node compares the secrets of incoming pings with
-//! its own, and keeps only whether they are equal. No fingerprint exists, and members of any release are covered.
+//! its own, and keeps only whether they are equal. No fingerprint exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,4 @@
 //! Records the zones that members report in their ping replies, and finds the Raft groups that depend on a single zone.
-//!
-//! A zone is not part of a member's announcement, which older releases must be able to read.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -151,7 +151,8 @@ impl Replicas {
         let (group, access, index) = runtime.block_on(async move {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             directory.set(NodeId(id), listener.local_addr().unwrap().to_string());
-            let services = Routes::new(registry.service(&guard));
+            let services =
+                Routes::new(registry.service(&guard)).add_service(registry.lineage_service(&guard));
             magpie_task::spawn(magpie_rpc::serve(
                 listener.into(),
                 None,

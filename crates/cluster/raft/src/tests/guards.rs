@@ -270,35 +270,22 @@ fn a_stream_ends_although_the_follower_keeps_it_open() {
 }
 
 #[test]
-fn a_transfer_overrides_the_lease_of_the_leader_that_it_names_or_of_any_if_it_names_none() {
-    let is_granted = |leadership_transfer, from: Option<Vote>| {
+fn a_transfer_overrides_the_lease_of_the_leader_that_it_names() {
+    let is_granted = |from: Option<Vote>| {
         let nodes = Nodes::start(2, steady());
         send(&nodes, wire::append(append(0..2, None)));
         eventually("a leader", || nodes.node(1).group.leader());
         let request = VoteRequest {
             vote: Some(wire::vote(&Vote::new(2, 2))),
             last_log: Some(wire::log_id(&log_id(1, 1))),
-            leadership_transfer,
             transfer_from: from.as_ref().map(wire::vote),
         };
         let call = async { client(&nodes).vote(to_group(request)).await };
         nodes.node(2).block_on(call).unwrap().get_ref().granted
     };
-    assert!(!is_granted(false, None));
-    assert!(is_granted(true, None), "as release 0.4.0 sends it");
-    assert!(is_granted(true, Some(vote())));
-    assert!(!is_granted(true, Some(Vote::new_committed(0, 2))));
-}
-
-#[test]
-fn a_transfer_sets_the_flag_that_older_releases_read() {
-    let sent = wire::vote_request(&openraft::raft::VoteRequest {
-        vote: Vote::new(2, 2),
-        last_log_id: None,
-        leadership_transfer_from: Some(vote()),
-    });
-    assert!(sent.leadership_transfer);
-    assert_eq!(sent.transfer_from, Some(wire::vote(&vote())));
+    assert!(!is_granted(None));
+    assert!(is_granted(Some(vote())));
+    assert!(!is_granted(Some(Vote::new_committed(0, 2))));
 }
 
 #[test]

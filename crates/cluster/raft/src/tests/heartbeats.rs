@@ -9,7 +9,6 @@ use magpie_state::NodeId;
 use tonic::{Code, Status};
 
 use super::harness::{GROUP, Node, Nodes, SOON, eventually, quick, steady};
-use super::peer::{self, PEER};
 use crate::entry::Vote;
 use crate::heartbeats::Heartbeats;
 use crate::proto::raft_client::RaftClient;
@@ -17,7 +16,7 @@ use crate::proto::{AppendRequest, Heartbeat, HeartbeatsRequest};
 use crate::{Config, wire};
 
 #[test]
-fn a_round_has_a_result_for_each_group_unless_the_node_takes_no_batches() {
+fn a_round_has_a_result_for_each_group() {
     let nodes = Nodes::start(
         2,
         Config {
@@ -26,17 +25,12 @@ fn a_round_has_a_result_for_each_group_unless_the_node_takes_no_batches() {
         },
     );
     let node = nodes.node(2);
-    let _streams = peer::start(node);
     let request = AppendRequest {
         vote: Some(wire::vote(&Vote::new_committed(1, 2))),
         ..AppendRequest::default()
     };
     let all = Arc::new(Heartbeats::default());
-    let followers = [
-        (GROUP.0 + 1, NodeId(1)),
-        (GROUP.0, NodeId(1)),
-        (GROUP.0, PEER),
-    ];
+    let followers = [(GROUP.0 + 1, NodeId(1)), (GROUP.0, NodeId(1))];
     let followers = followers.map(|(group, to)| (all.follower(group, to.0), to));
     let send_all = || {
         futures::future::join_all(followers.iter().map(async |(follower, to)| {
@@ -46,9 +40,9 @@ fn a_round_has_a_result_for_each_group_unless_the_node_takes_no_batches() {
         }))
     };
     let round = async { tokio::join!(biased; all.round(SOON, || ()), send_all()).1 };
-    assert_eq!(node.block_on(round), [Some(false), Some(true), None]);
+    assert_eq!(node.block_on(round), [Some(false), Some(true)]);
     // Between rounds, the caller repeats a heartbeat that got no reply.
-    assert_eq!(node.block_on(send_all()), [None, Some(true), None]);
+    assert_eq!(node.block_on(send_all()), [None, Some(true)]);
 }
 
 /// Sends a batch of `count` heartbeats without content, and returns the number of results.
@@ -111,14 +105,6 @@ fn a_stream_is_replaced_after_a_restart_and_ends_with_the_last_group() {
     to.block_on(to.group.stop());
     let ended = send(&all, from, to.id, 1).unwrap_err();
     assert_eq!(ended.message(), "the node is stopping");
-}
-
-#[test]
-fn a_node_without_streams_gets_its_batches_in_calls() {
-    let nodes = Nodes::start(1, steady());
-    let _streams = peer::start(nodes.node(1));
-    let reply = send(&Heartbeats::default(), nodes.node(1), PEER, 1);
-    assert_eq!(reply.unwrap_err().message(), peer::NO_BATCHES);
 }
 
 #[test]

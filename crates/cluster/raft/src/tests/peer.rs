@@ -15,8 +15,6 @@ use crate::proto::{
 };
 
 pub(super) const PEER: NodeId = NodeId(9);
-/// The error of a unary call with a batch of heartbeats.
-pub(super) const NO_BATCHES: &str = "as release 0.2.0";
 
 type Reply<T> = Result<Response<T>, Status>;
 /// The requests of an append stream, and the sender of its replies.
@@ -67,17 +65,13 @@ impl Raft for Peer {
         }))
     }
 
-    async fn heartbeats(&self, _: Request<HeartbeatsRequest>) -> Reply<HeartbeatsReply> {
-        Err(Status::unimplemented(NO_BATCHES))
-    }
-
     type StreamHeartbeatsStream = ReceiverStream<Result<HeartbeatsReply, Status>>;
 
     async fn stream_heartbeats(
         &self,
         _: Request<Streaming<HeartbeatsRequest>>,
     ) -> Reply<Self::StreamHeartbeatsStream> {
-        Err(Status::unimplemented("as releases up to 0.4.0"))
+        Err(Status::unimplemented("a mock"))
     }
 
     async fn vote(&self, request: Request<VoteRequest>) -> Reply<VoteReply> {
