@@ -1,6 +1,6 @@
 //! The other members as this node sees them: where they are, and whether they respond.
 //!
-//! [`peers`](peers) has their latest ping replies, and [`reports`](reports) the groups that they lead.
+//! [`peers`](peers) holds one record for each, with its latest ping reply, and [`reports`](reports) adds the groups that they lead.
 //! [`addresses`](addresses) finds members that have moved, and [`relay`](relay) routes around a partial network partition.
 //! [`secrets`](secrets), [`zones`](zones), [`load`](load) and [`history_copies`](history_copies) track what else they report.
 //! [`probes`](probes) measures this node and its links, and [`delays`](delays) rates the results.
@@ -25,21 +25,16 @@ pub(crate) mod zones;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use addresses::AddressBook;
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_raft::{GroupId, Metrics, Reach};
 use magpie_rpc::CallStreams;
 use magpie_state::control::{Member, Slowness};
 use magpie_state::{NodeId, NodeIncarnation, PartitionId};
 use magpie_task::OpaqueArc;
-use parking_lot::Mutex;
-use peers::Peers;
-use secrets::SecretCheck;
 use tokio::time::Instant;
 
-use self::contacts::Contacts;
+use self::peers::Peers;
 use self::probes::Measured;
-use self::restarts::Restarts;
 use crate::group::ControlGroup;
 use crate::proto::{PingReply, PingRequest};
 use crate::this_node::ThisNode;
@@ -51,29 +46,17 @@ pub struct Members {
     pub(crate) control: ControlGroup,
     pub(crate) peers: Peers,
     pub(crate) pings: OpaqueArc<CallStreams<PingRequest, PingReply>>,
-    pub(crate) address_book: Arc<AddressBook>,
-    pub(crate) secret_check: Arc<SecretCheck>,
     pub(crate) measured: Arc<Measured>,
-    pub(crate) contacts: Arc<Mutex<Contacts>>,
-    pub(crate) restarts: Arc<Mutex<Restarts>>,
-    /// The member that is slow now. Only the watchdog writes it.
-    pub(crate) verdict: Arc<Mutex<Option<(NodeId, Slowness)>>>,
 }
 
 impl Members {
     pub(crate) fn new(control: &ControlGroup) -> Self {
-        let contacts = Contacts::new(control.node.config.quorum_lost_after);
         Self {
             node: control.node.clone(),
             control: control.clone(),
-            peers: Peers::default(),
+            peers: Peers::new(control.node.config.quorum_lost_after),
             pings: OpaqueArc::default(),
-            address_book: Arc::default(),
-            secret_check: Arc::default(),
             measured: Arc::default(),
-            contacts: Arc::new(Mutex::new(contacts)),
-            restarts: Arc::default(),
-            verdict: Arc::default(),
         }
     }
 
@@ -103,8 +86,8 @@ impl Members {
 
     /// Why a member that is up is slow, or is still set aside.
     pub fn slowness(&self, node: NodeId) -> Option<Slowness> {
-        let verdict = self.verdict.lock().filter(|(slow, _)| *slow == node);
-        let looping = self.restarts.lock().looping(Instant::now());
+        let verdict = self.peers.verdict().filter(|(slow, _)| *slow == node);
+        let looping = self.peers.with_restarts(|it| it.looping(Instant::now()));
         let crashes = looping.filter(|id| id.node == node);
         let service = self
             .control
@@ -126,18 +109,18 @@ impl Members {
         if members.iter().all(|(id, _)| *id != local) {
             return;
         }
-        let mut restarts = self.restarts.lock();
         for (id, service) in members {
-            restarts.observe(id, |earlier| self.peers.heard(earlier), Instant::now());
+            self.peers.observe_incarnation(id);
             if service.is_withdrawn {
-                restarts.set_leaving(id, service.set_aside.is_none());
+                self.peers
+                    .with_restarts(|it| it.set_leaving(id, service.set_aside.is_none()));
             }
         }
     }
 
     /// The members that this node can and cannot call, for the Raft groups.
     pub(crate) fn reach(&self) -> Reach {
-        let mut lost = self.contacts.lock().lost(Instant::now());
+        let mut lost = self.peers.with_contacts(|it| it.lost(Instant::now()));
         self.control
             .state(|state| lost.retain(|node| state.members().contains_key(node)));
         let mutual = self.reachable_others().into_iter().chain([self.node.id()]);
@@ -148,7 +131,8 @@ impl Members {
     }
 
     pub(crate) fn set_loses_large_packets(&self, node: NodeId, is_so: bool) {
-        self.contacts.lock().set_loses_large_packets(node, is_so);
+        self.peers
+            .with_contacts(|it| it.set_loses_large_packets(node, is_so));
     }
 
     /// Moves a slow member to the end of a list of sources, and keeps the order of the others.
@@ -257,7 +241,5 @@ impl Members {
             channels.forget(*gone);
         }
         self.peers.retain(members);
-        self.restarts.lock().retain(members);
-        self.address_book.retain(members);
     }
 }

@@ -75,23 +75,19 @@ impl Pinger {
 
     /// Passes the results of the earlier rounds on to Raft, and returns the members to ping.
     fn review_contacts(&self) -> Vec<NodeId> {
-        let Members {
-            peers, contacts, ..
-        } = &self.members;
+        let peers = &self.members.peers;
         let all = self.members.addresses().into_iter().map(|(node, _)| node);
         let others = Vec::from_iter(all.filter(|node| *node != self.node.id()));
         let asks_since = peers.asks_since(self.node.config.quorum_lost_after);
-        contacts
-            .lock()
-            .begin_round(&others, asks_since, Instant::now());
+        peers.with_contacts(|it| it.begin_round(&others, asks_since, Instant::now()));
         self.announcer.registry.set_reach(self.members.reach());
         others
     }
 
     /// Records that a ping has reached `node`, whose Raft calls are then accepted at once.
     fn record_reply(&self, node: NodeId, unheard: Duration) {
-        let contacts = &self.members.contacts;
-        let was_lost = contacts.lock().handle_reply(node, unheard, Instant::now());
+        let peers = &self.members.peers;
+        let was_lost = peers.with_contacts(|it| it.handle_reply(node, unheard, Instant::now()));
         if was_lost {
             self.announcer.registry.set_reach(self.members.reach());
         }
@@ -131,7 +127,7 @@ impl Pinger {
                 None
             }
             Ok(Err(status)) if status.code() == Code::Unauthenticated => {
-                self.members.secret_check.refused_by(node);
+                self.members.peers.refused_by(node);
                 None
             }
             Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
@@ -152,8 +148,8 @@ impl Pinger {
             let service = self.control.service_of(answer.id);
             let is_leaving =
                 (answer.is_draining || service.is_withdrawn) && service.set_aside.is_none();
-            let mut restarts = self.members.restarts.lock();
-            restarts.set_leaving(answer.id, is_leaving);
+            let peers = &self.members.peers;
+            peers.with_restarts(|it| it.set_leaving(answer.id, is_leaving));
         }
         self.members.peers.answered(node, answer);
     }
@@ -206,11 +202,8 @@ impl Pinger {
         caller: NodeIncarnation,
         request: &proto::PingRequest,
     ) -> proto::PingReply {
-        let contacts = &self.members.contacts;
-        let unheard =
-            contacts
-                .lock()
-                .handle_call(caller.node, request.hears_callee, Instant::now());
+        let (peers, hears) = (&self.members.peers, request.hears_callee);
+        let unheard = peers.with_contacts(|it| it.handle_call(caller.node, hears, Instant::now()));
         let control_applied = *self.control.applied().borrow();
         let incarnation = self.node.identity.incarnation;
         let groups = &self.node.groups;

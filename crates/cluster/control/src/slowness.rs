@@ -140,15 +140,16 @@ impl Watchdog {
         };
         let before = std::mem::replace(&mut self.suspect, found.map(|(node, _)| node));
         let verdict = found.filter(|_| before == self.suspect);
-        *self.members.verdict.lock() = verdict;
+        self.members.peers.set_verdict(verdict);
         let (node, cause) = verdict?;
         Some((all.into_iter().find(|id| id.node == node)?, cause))
     }
 
     /// The member that keeps crashing, if it may be set aside for that.
     fn crashing(&self) -> Option<NodeIncarnation> {
-        let id = self.members.restarts.lock().looping(Instant::now())?;
-        let vitals = self.members.peers.vitals(id, Duration::MAX)?;
+        let peers = &self.members.peers;
+        let id = peers.with_restarts(|it| it.looping(Instant::now()))?;
+        let vitals = peers.vitals(id, Duration::MAX)?;
         // A group of one or two replicas needs the node anyway.
         let is_needed = self.control.state(|state| {
             let mut placed = state.placement().values();
@@ -272,7 +273,8 @@ impl Watchdog {
         }
         let is_needed = !self.can_spare(id, 2 * config.quorum_lost_after);
         let is_over = if service.set_aside == Some(Slowness::Crashes) {
-            self.members.restarts.lock().is_stable(id, Instant::now())
+            let peers = &self.members.peers;
+            peers.with_restarts(|it| it.is_stable(id, Instant::now()))
         } else {
             self.probations.get(&id.node).is_none_or(Probation::is_over)
         };

@@ -38,6 +38,7 @@ impl ControlPlane {
             self.control
                 .state(|state| state.set_aside().filter(|node| state.is_up(*node)))
         });
+        let peers = &self.members.peers;
         let (members, routes) = self.control.state(|state| {
             let members = state.members().values().map(|member| MemberStatus {
                 cluster_secret: self.members.secrets_of(member.id).0,
@@ -55,20 +56,13 @@ impl ControlPlane {
                     .relays
                     .of(member.id)
                     .and_then(|relay| Some(state.members().get(&relay)?.name.clone())),
-                broken_link: self
-                    .members
-                    .contacts
-                    .lock()
-                    .fault(member.id, Instant::now()),
+                broken_link: peers.with_contacts(|it| it.fault(member.id, Instant::now())),
                 slow: slow.get(&member.id).copied(),
                 set_aside: set_aside == Some(member.id),
                 draining: set_aside != Some(member.id)
                     && match member.id == self.node.id() {
                         true => self.health.is_draining(),
-                        false => self
-                            .members
-                            .peers
-                            .is_draining(member.id, self.node.config.quorum_lost_after),
+                        false => peers.is_draining(member.id, self.node.config.quorum_lost_after),
                     },
                 incarnation: member.incarnation.to_string(),
                 cluster_addr: member.cluster_addr.clone(),

@@ -16,11 +16,11 @@ use magpie_rpc::PeerChannel;
 use magpie_state::NodeId;
 use magpie_state::control::Member;
 use magpie_task::Backoff;
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Members;
 use super::hello::{NodeInfo, hello};
+use super::peers::Peers;
 use crate::proto;
 use crate::throttled_log::ThrottledLog;
 
@@ -31,14 +31,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// After this long without a quorum, the node logs the unreachable members.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 
-/// The newest known address of each member.
-#[derive(Default)]
-pub(crate) struct AddressBook {
-    places: Mutex<BTreeMap<NodeId, KnownAddress>>,
-    warned: ThrottledLog,
-}
-
-struct KnownAddress {
+/// The newest known address of a member.
+pub(super) struct KnownAddress {
     address: String,
     /// The counter of the incarnation that had this address.
     counter: u64,
@@ -46,50 +40,43 @@ struct KnownAddress {
     met: Option<Instant>,
 }
 
-impl AddressBook {
+impl Peers {
     /// Records a second-hand address. Returns whether it is from a newer incarnation than the known one.
     fn told(&self, node: NodeId, counter: u64, address: &str) -> bool {
-        let mut places = self.places.lock();
-        let before = places.get(&node);
-        let is_news = before.is_none_or(|place| place.counter < counter);
+        let mut known = self.known.lock();
+        let place = &mut known.peers.entry(node).or_default().address;
+        let is_news = place.as_ref().is_none_or(|it| it.counter < counter);
         if is_news {
-            let place = KnownAddress {
+            *place = Some(KnownAddress {
                 address: address.to_owned(),
                 counter,
-                met: before.and_then(|place| place.met),
-            };
-            places.insert(node, place);
+                met: place.as_ref().and_then(|it| it.met),
+            });
         }
         is_news
     }
 
     /// Records an address that the member reported directly.
     fn met(&self, node: NodeId, counter: u64, address: &str) {
-        let place = KnownAddress {
+        self.known.lock().peers.entry(node).or_default().address = Some(KnownAddress {
             address: address.to_owned(),
             counter,
             met: Some(Instant::now()),
-        };
-        self.places.lock().insert(node, place);
+        });
     }
 
     /// A member's address, if it has reported one directly since `since`.
     fn met_since(&self, node: NodeId, since: Instant) -> Option<String> {
-        let places = self.places.lock();
-        let place = places.get(&node)?;
+        let known = self.known.lock();
+        let place = known.peers.get(&node)?.address.as_ref()?;
         (place.met? >= since).then(|| place.address.clone())
-    }
-
-    /// Forgets nodes that are not members.
-    pub(crate) fn retain(&self, members: &BTreeSet<NodeId>) {
-        self.places.lock().retain(|node, _| members.contains(node));
     }
 }
 
 impl Members {
     /// Uses an address from the control state, the identity file or another node, if it is from a newer incarnation.
     pub fn place(&self, node: NodeId, counter: u64, address: &str) {
-        if self.address_book.told(node, counter, address) {
+        if self.peers.told(node, counter, address) {
             self.node.channels.move_to(node, address);
         }
     }
@@ -102,17 +89,19 @@ impl Members {
             return;
         }
         let (counter, address) = (member.incarnation.counter, &member.cluster_addr);
-        self.address_book.met(member.id, counter, address);
+        self.peers.met(member.id, counter, address);
         self.node.channels.move_to(member.id, address);
     }
 
     /// All known member addresses, for nodes that are searching for members.
     pub fn places(&self) -> Vec<proto::Place> {
-        let places = self.address_book.places.lock();
-        let places = places.iter().map(|(node, place)| proto::Place {
-            node: node.0,
-            life: place.counter,
-            address: place.address.clone(),
+        let known = self.peers.known.lock();
+        let places = known.peers.iter().filter_map(|(node, peer)| {
+            peer.address.as_ref().map(|place| proto::Place {
+                node: node.0,
+                life: place.counter,
+                address: place.address.clone(),
+            })
         });
         places.collect()
     }
@@ -123,6 +112,7 @@ impl Members {
         let mut retries = 0;
         let pause = |retries| Backoff::Background.after(retries, PAUSE_MAX);
         let mut missed = BTreeSet::new();
+        let warned = ThrottledLog::default();
         loop {
             let missing = match self.node.groups.control() {
                 Some(_) => self.missing(),
@@ -137,7 +127,7 @@ impl Members {
                 }
                 // Warns only after several rounds, because all members look unreachable to a node that has just stalled.
                 if pause(retries) == PAUSE_MAX {
-                    self.warn_of(&missing);
+                    self.warn_of(&missing, &warned);
                 }
             }
             let missing: BTreeSet<NodeId> = missing.into_keys().collect();
@@ -165,7 +155,7 @@ impl Members {
             self.ask_around(&mut channels).await;
             let found = match self.hears(node) {
                 true => self.node.channels.directory().address(node),
-                false => self.address_book.met_since(node, asked),
+                false => self.peers.met_since(node, asked),
             };
             if found.is_some() {
                 return found;
@@ -240,10 +230,10 @@ impl Members {
         missing.iter().map(name).collect::<Vec<_>>().join(", ")
     }
 
-    fn warn_of(&self, missing: &BTreeMap<NodeId, String>) {
+    fn warn_of(&self, missing: &BTreeMap<NodeId, String>, warned: &ThrottledLog) {
         let since = self.node.leaders.confirmed_ago(CONTROL);
         if since.unwrap_or_else(|| self.node.started.elapsed()) > WARN_AFTER {
-            self.address_book.warned.warn(&format!(
+            warned.warn(&format!(
                 "no majority of the cluster: no answer from {}; if these nodes are running, they have a different secret or new addresses, which at least \
                  one node needs among its seeds",
                 self.named(missing)
@@ -260,25 +250,22 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_address_of_the_latest_life_counts() {
-        let address_book = AddressBook::default();
-        assert!(address_book.told(NODE, 3, "old:1"));
-        assert!(!address_book.told(NODE, 3, "other:1"));
-        assert!(address_book.told(NODE, 4, "new:1"));
-        assert!(!address_book.told(NODE, 3, "old:1"));
+        let peers = Peers::new(Duration::ZERO);
+        assert!(peers.told(NODE, 3, "old:1"));
+        assert!(!peers.told(NODE, 3, "other:1"));
+        assert!(peers.told(NODE, 4, "new:1"));
+        assert!(!peers.told(NODE, 3, "old:1"));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_member_is_met_where_it_says_itself() {
-        let address_book = AddressBook::default();
+        let peers = Peers::new(Duration::ZERO);
         let start = Instant::now();
-        address_book.told(NODE, 9, "copy:1");
-        assert_eq!(address_book.met_since(NODE, start), None);
-        address_book.met(NODE, 8, "new:1");
-        assert_eq!(
-            address_book.met_since(NODE, start).as_deref(),
-            Some("new:1")
-        );
+        peers.told(NODE, 9, "copy:1");
+        assert_eq!(peers.met_since(NODE, start), None);
+        peers.met(NODE, 8, "new:1");
+        assert_eq!(peers.met_since(NODE, start).as_deref(), Some("new:1"));
         tokio::time::advance(Duration::from_secs(1)).await;
-        assert_eq!(address_book.met_since(NODE, Instant::now()), None);
+        assert_eq!(peers.met_since(NODE, Instant::now()), None);
     }
 }

@@ -72,7 +72,7 @@ impl Members {
     ) -> Result<NodeInfo, NoReply> {
         let answer = hello(&self.node.config, seed, channel, None).await;
         let has_refused = answer.as_ref().is_err_and(|it| it.is_secret_refused);
-        self.secret_check.seed_answered(seed, has_refused);
+        self.peers.seed_answered(seed, has_refused);
         answer
     }
 }

@@ -1,4 +1,5 @@
-//! The latest ping replies of the other members. Failure detection, placement and readiness read them.
+//! All that this node has learned about the other members by itself, behind one lock. Failure
+//! detection, placement and readiness read it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -6,27 +7,67 @@ use std::time::Duration;
 
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_raft::{GroupId, Members};
+use magpie_state::control::Slowness;
 use magpie_state::{NodeId, NodeIncarnation, Version};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::addresses::KnownAddress;
+use super::contacts::Contacts;
 use super::history_copies::Holes;
 use super::load::Load;
+use super::restarts::Restarts;
+use super::secrets::Comparison;
 use crate::proto::Vitals;
 
-/// The other members' latest replies. Cheap to clone.
-#[derive(Clone, Default)]
+/// This node's view of the other members. Cheap to clone.
+#[derive(Clone)]
 pub(crate) struct Peers {
-    known: Arc<Mutex<Known>>,
+    pub(super) known: Arc<Mutex<Known>>,
 }
 
-#[derive(Default)]
-struct Known {
+pub(super) struct Known {
+    pub(super) peers: BTreeMap<NodeId, Peer>,
     /// The first and the latest ping round since this node last stalled.
     rounds: Option<(Instant, Instant)>,
-    asking: HashSet<NodeId>,
-    answers: HashMap<NodeId, Answer>,
     reports: HashMap<GroupId, Report>,
+    /// The seeds that refused the cluster secret in their last request.
+    pub(super) refusing_seeds: BTreeSet<String>,
+    contacts: Contacts,
+    restarts: Restarts,
+    /// The member that is slow now. Only the watchdog writes it.
+    verdict: Option<(NodeId, Slowness)>,
+}
+
+/// One member.
+#[derive(Default)]
+pub(super) struct Peer {
+    pub(super) address: Option<KnownAddress>,
+    pub(super) secrets: Option<Comparison>,
+    /// Whether a ping is outstanding.
+    is_asked: bool,
+    answer: Option<Answer>,
+}
+
+impl Known {
+    fn answer(&self, node: NodeId) -> Option<&Answer> {
+        self.peers.get(&node)?.answer.as_ref()
+    }
+
+    fn answers(&self) -> impl Iterator<Item = &Answer> {
+        self.peers.values().filter_map(|it| it.answer.as_ref())
+    }
+}
+
+impl Peer {
+    fn heard(&self, id: NodeIncarnation) -> Option<Instant> {
+        let answer = self.answer.as_ref()?;
+        if answer.id == id {
+            return Some(answer.mutual);
+        }
+        let former = answer.former.filter(|(former, _)| *former == id);
+        former.map(|(_, asked)| asked)
+    }
 }
 
 /// A member's latest ping reply.
@@ -94,6 +135,22 @@ pub(crate) struct Report {
 }
 
 impl Peers {
+    /// `ping_timeout` is the setting `quorum_lost_after`.
+    pub(crate) fn new(ping_timeout: Duration) -> Self {
+        let known = Known {
+            peers: BTreeMap::new(),
+            rounds: None,
+            reports: HashMap::new(),
+            refusing_seeds: BTreeSet::new(),
+            contacts: Contacts::new(ping_timeout),
+            restarts: Restarts::default(),
+            verdict: None,
+        };
+        Self {
+            known: Arc::new(Mutex::new(known)),
+        }
+    }
+
     /// Records the start of a ping round.
     pub(crate) fn begin_round(&self, pause_max: Duration) {
         let first = self.asks_since(pause_max);
@@ -109,15 +166,19 @@ impl Peers {
 
     /// Begins a ping to `node`, or returns false if one is outstanding. [`answered`](Self::answered) ends it.
     pub(crate) fn begin(&self, node: NodeId) -> bool {
-        self.known.lock().asking.insert(node)
+        let mut known = self.known.lock();
+        !std::mem::replace(&mut known.peers.entry(node).or_default().is_asked, true)
     }
 
     /// Ends the outstanding ping to `node`, with or without a reply.
     pub(crate) fn answered(&self, node: NodeId, answer: Option<Answer>) {
         let mut known = self.known.lock();
-        known.asking.remove(&node);
+        let Some(peer) = known.peers.get_mut(&node) else {
+            return;
+        };
+        peer.is_asked = false;
         if let Some(mut answer) = answer {
-            let mut before = known.answers.remove(&node);
+            let mut before = peer.answer.take();
             // A replica reports nothing while it catches up after a restart.
             for (partition, earlier) in before.iter_mut().flat_map(|it| it.holes.drain()) {
                 if answer.hosted.contains(&group_of(partition)) {
@@ -132,7 +193,7 @@ impl Peers {
                 true => before.former,
                 false => Some((before.id, before.mutual)),
             });
-            known.answers.insert(node, answer);
+            peer.answer = Some(answer);
         }
     }
 
@@ -166,14 +227,14 @@ impl Peers {
     /// Reads a node's latest answer, if its ping was sent within the last `age`.
     fn recent<T>(&self, node: NodeId, age: Duration, read: impl FnOnce(&Answer) -> T) -> Option<T> {
         let known = self.known.lock();
-        let answer = known.answers.get(&node)?;
+        let answer = known.answer(node)?;
         (answer.asked.elapsed() <= age).then(|| read(answer))
     }
 
     /// Like [`recent`](Self::recent), if the node could also call this one within the last `age`.
     fn mutual<T>(&self, node: NodeId, age: Duration, read: impl FnOnce(&Answer) -> T) -> Option<T> {
         let known = self.known.lock();
-        let answer = known.answers.get(&node)?;
+        let answer = known.answer(node)?;
         (answer.mutual.elapsed() <= age).then(|| read(answer))
     }
 
@@ -207,7 +268,7 @@ impl Peers {
     /// Whether any node answered within the last `age`.
     pub(crate) fn hears_somebody(&self, age: Duration) -> bool {
         let known = self.known.lock();
-        let mut answers = known.answers.values();
+        let mut answers = known.answers();
         answers.any(|answer| answer.asked.elapsed() <= age)
     }
 
@@ -244,19 +305,13 @@ impl Peers {
     /// Whether `node` said that it has a replica of `group`.
     pub(crate) fn hosts(&self, node: NodeId, group: GroupId) -> bool {
         let known = self.known.lock();
-        let answer = known.answers.get(&node);
+        let answer = known.answer(node);
         answer.is_some_and(|answer| answer.hosted.contains(&group))
     }
 
     /// The send time of the last ping that this incarnation answered while it could call this node.
     pub(crate) fn heard(&self, id: NodeIncarnation) -> Option<Instant> {
-        let known = self.known.lock();
-        let answer = known.answers.get(&id.node)?;
-        if answer.id == id {
-            return Some(answer.mutual);
-        }
-        let former = answer.former.filter(|(former, _)| *former == id);
-        former.map(|(_, asked)| asked)
+        self.known.lock().peers.get(&id.node)?.heard(id)
     }
 
     /// The load of this incarnation, if it answered within the last `age`.
@@ -278,14 +333,14 @@ impl Peers {
     /// Whether a control state that is newer than `index` has this node set aside.
     pub(crate) fn has_set_aside_after(&self, index: u64) -> bool {
         let known = self.known.lock();
-        let mut answers = known.answers.values();
+        let mut answers = known.answers();
         answers.any(|it| it.is_caller_set_aside && it.control_applied > index)
     }
 
     /// The zone that `node` last reported, or `assumed` if it has never answered.
     pub(crate) fn zone_of(&self, node: NodeId, assumed: Option<&str>) -> Option<String> {
         let known = self.known.lock();
-        let answer = known.answers.get(&node);
+        let answer = known.answer(node);
         let zone = answer.map_or(assumed, |answer| answer.zone.as_deref());
         zone.map(str::to_owned)
     }
@@ -307,9 +362,8 @@ impl Peers {
     /// The digests of a group at `index` from nodes on the same build. Other builds may encode rows differently.
     pub(crate) fn digests(&self, group: GroupId, index: u64, build: &str) -> BTreeMap<NodeId, u64> {
         let known = self.known.lock();
-        let alike = known.answers.iter();
-        let alike = alike.filter(|(_, answer)| answer.build == build);
-        let digests = alike.filter_map(|(node, answer)| Some((*node, answer.digests.get(&group)?)));
+        let alike = known.answers().filter(|it| it.build == build);
+        let digests = alike.filter_map(|it| Some((it.id.node, it.digests.get(&group)?)));
         let digests = digests.filter(|(_, (of, _))| *of == index);
         digests.map(|(node, (_, value))| (node, *value)).collect()
     }
@@ -317,7 +371,7 @@ impl Peers {
     /// Whether another node has reported a digest of a group at a later index than `index`.
     pub(crate) fn has_digest_after(&self, group: GroupId, index: u64) -> bool {
         let known = self.known.lock();
-        let mut answers = known.answers.values();
+        let mut answers = known.answers();
         answers.any(|it| it.digests.get(&group).is_some_and(|(at, _)| *at > index))
     }
 
@@ -326,12 +380,37 @@ impl Peers {
         self.recent(node, age, |answer| answer.load.uptime_s)
     }
 
+    /// Uses the detector of broken links. The closure must not call this type.
+    pub(crate) fn with_contacts<T>(&self, using: impl FnOnce(&mut Contacts) -> T) -> T {
+        using(&mut self.known.lock().contacts)
+    }
+
+    /// Uses the detector of crash loops. The closure must not call this type.
+    pub(crate) fn with_restarts<T>(&self, using: impl FnOnce(&mut Restarts) -> T) -> T {
+        using(&mut self.known.lock().restarts)
+    }
+
+    /// Passes a member's announced incarnation to the detector of crash loops.
+    pub(crate) fn observe_incarnation(&self, id: NodeIncarnation) {
+        let known = &mut *self.known.lock();
+        let heard = |earlier| known.peers.get(&id.node)?.heard(earlier);
+        known.restarts.observe(id, heard, Instant::now());
+    }
+
+    /// The member that is slow now, and the cause.
+    pub(crate) fn verdict(&self) -> Option<(NodeId, Slowness)> {
+        self.known.lock().verdict
+    }
+
+    pub(crate) fn set_verdict(&self, verdict: Option<(NodeId, Slowness)>) {
+        self.known.lock().verdict = verdict;
+    }
+
     /// Forgets nodes that are not members.
     pub(crate) fn retain(&self, members: &BTreeSet<NodeId>) {
-        self.known
-            .lock()
-            .answers
-            .retain(|node, _| members.contains(node));
+        let mut known = self.known.lock();
+        known.peers.retain(|node, _| members.contains(node));
+        known.restarts.retain(members);
     }
 }
 
@@ -343,7 +422,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_node_that_stood_still_asks_anew() {
-        let (peers, pause_max) = (Peers::default(), Duration::from_secs(2));
+        let (peers, pause_max) = (Peers::new(Duration::ZERO), Duration::from_secs(2));
         let start = Instant::now();
         for _ in 0..3 {
             peers.begin_round(pause_max);
@@ -363,7 +442,7 @@ mod tests {
             node: NodeId(7),
             incarnation: Incarnation { counter, nonce: 0 },
         };
-        let peers = Peers::default();
+        let peers = Peers::new(Duration::ZERO);
         let answer = |counter| Answer {
             asked: Instant::now(),
             mutual: Instant::now(),
@@ -386,6 +465,7 @@ mod tests {
         };
         let start = Instant::now();
         for counter in [1, 2, 2] {
+            assert!(peers.begin(NodeId(7)));
             peers.answered(NodeId(7), Some(answer(counter)));
             tokio::time::advance(Duration::from_secs(1)).await;
         }

@@ -84,7 +84,7 @@ impl Members {
 
     /// Whether this node's disk hangs while the others' work. Its replicas then apply nothing.
     pub(crate) fn has_hung_disk(&self) -> bool {
-        *self.verdict.lock() == Some((self.node.id(), Slowness::Disk))
+        self.peers.verdict() == Some((self.node.id(), Slowness::Disk))
             && self.measured.disk.lock().last() >= self.node.config.election_timeout * WEIGHT_MAX
     }
 

@@ -8,38 +8,41 @@ use std::collections::{BTreeMap, BTreeSet};
 use magpie_partitions::{SecretMatch, SecretRefusals};
 use magpie_rpc::{PeerSecrets, Secret};
 use magpie_state::NodeId;
-use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Request;
 
 use super::Members;
+use super::peers::Peers;
 use crate::proto;
 use crate::proto::membership_client::MembershipClient;
 
-/// The latest evidence about the secrets of other nodes.
-#[derive(Default)]
-pub(crate) struct SecretCheck {
-    /// The last comparison with each member, and its time. `None` means that the member refused a ping.
-    members: Mutex<BTreeMap<NodeId, (Option<PeerSecrets>, Instant)>>,
-    /// The seeds that refused their last request.
-    refusing_seeds: Mutex<BTreeSet<String>>,
+/// The last comparison of a member's secrets with this node's.
+#[derive(Clone, Copy)]
+pub(super) struct Comparison {
+    /// `None` means that the member refused a ping.
+    secrets: Option<PeerSecrets>,
+    at: Instant,
 }
 
-impl SecretCheck {
-    fn record(&self, node: NodeId, compare: impl FnOnce() -> Option<PeerSecrets>) {
+impl Peers {
+    fn record_secrets(&self, node: NodeId, compare: impl FnOnce() -> Option<PeerSecrets>) {
         // Compares under the lock, so that no result for earlier secrets survives `set_secrets`.
-        let mut members = self.members.lock();
-        members.insert(node, (compare(), Instant::now()));
+        if let Some(peer) = self.known.lock().peers.get_mut(&node) {
+            peer.secrets = Some(Comparison {
+                secrets: compare(),
+                at: Instant::now(),
+            });
+        }
     }
 
     /// Records that a member has refused this node's secrets.
     pub(crate) fn refused_by(&self, node: NodeId) {
-        self.record(node, || None);
+        self.record_secrets(node, || None);
     }
 
     /// Records whether a seed has refused this node's secrets.
     pub(crate) fn seed_answered(&self, seed: &str, has_refused: bool) {
-        let mut seeds = self.refusing_seeds.lock();
+        let seeds = &mut self.known.lock().refusing_seeds;
         match has_refused {
             true => seeds.insert(seed.to_owned()),
             false => seeds.remove(seed),
@@ -52,7 +55,9 @@ impl Members {
     /// connections on which it has seen no other, and some carry only streams that began long ago.
     pub fn set_secrets(&self, first: Secret, second: Option<Secret>) {
         self.node.guard.set_secrets(first, second);
-        self.secret_check.members.lock().clear();
+        for peer in self.peers.known.lock().peers.values_mut() {
+            peer.secrets = None;
+        }
         self.pings.close_all();
         let within = self.node.config.down_after;
         for channel in self.node.channels.all() {
@@ -67,12 +72,8 @@ impl Members {
 
     /// Compares the secrets of a member's ping with this node's.
     pub(crate) fn compare_secrets<T>(&self, node: NodeId, ping: &Request<T>) {
-        let (check, age) = (&self.secret_check, self.node.config.down_after);
-        check
-            .members
-            .lock()
-            .retain(|_, (_, at)| at.elapsed() <= age);
-        check.record(node, || Some(self.node.guard.compare_secrets(ping)));
+        let compare = || Some(self.node.guard.compare_secrets(ping));
+        self.peers.record_secrets(node, compare);
     }
 
     /// How a member's secrets compare with this node's, and whether it has a second one, as far as that is known from the last seconds.
@@ -81,14 +82,18 @@ impl Members {
             let has_second = self.node.guard.has_second_secret();
             return (Some(SecretMatch::Same), Some(has_second));
         }
-        let last = self.secret_check.members.lock().get(&node).copied();
+        let known = self.peers.known.lock();
+        let last = known.peers.get(&node).and_then(|it| it.secrets);
         let age = self.node.config.quorum_lost_after * 2;
-        match last.filter(|(_, at)| at.elapsed() <= age) {
-            Some((Some(secrets), _)) => match secrets.is_first_equal {
+        match last
+            .filter(|it| it.at.elapsed() <= age)
+            .map(|it| it.secrets)
+        {
+            Some(Some(secrets)) => match secrets.is_first_equal {
                 true => (Some(SecretMatch::Same), Some(secrets.has_second)),
                 false => (Some(SecretMatch::Different), Some(secrets.has_second)),
             },
-            Some((None, _)) => (Some(SecretMatch::Refused), None),
+            Some(None) => (Some(SecretMatch::Refused), None),
             None => (None, None),
         }
     }
@@ -96,7 +101,7 @@ impl Members {
     /// The nodes, other than members, that have no secret in common with this node.
     pub(crate) fn secret_refusals(&self) -> SecretRefusals {
         let members: BTreeMap<NodeId, String> = self.addresses().into_iter().collect();
-        let mut seeds = self.secret_check.refusing_seeds.lock().clone();
+        let mut seeds = self.peers.known.lock().refusing_seeds.clone();
         seeds.retain(|seed| members.values().all(|address| address != seed));
         let mut callers = self.node.guard.refused_callers();
         // A member counts here only if it cannot be pinged, as when it has moved.
