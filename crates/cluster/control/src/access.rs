@@ -45,6 +45,20 @@ pub struct Access {
 }
 
 impl Access {
+    pub(crate) fn new(members: &Members, budget: &Budget) -> Self {
+        Self {
+            node: members.node.clone(),
+            control: members.control.clone(),
+            members: members.clone(),
+            budget: budget.clone(),
+            policy: watch::Sender::default(),
+            currency: Currency::default(),
+            token_validity: Arc::default(),
+            is_policy_known: Arc::default(),
+            is_policy_current: Arc::default(),
+        }
+    }
+
     /// The time by which bans end, in Unix milliseconds.
     pub fn ban_time_ms(&self) -> u64 {
         self.node.groups.clock().earlier().ms()

@@ -131,6 +131,17 @@ pub struct Disk {
 }
 
 impl Disk {
+    pub(crate) fn new(control: &ControlGroup, log: Log, stores: Stores) -> Self {
+        Self {
+            node: control.node.clone(),
+            control: control.clone(),
+            log,
+            stores,
+            disk_shortfall: Arc::default(),
+            has_unsaved_files: Arc::default(),
+        }
+    }
+
     /// Whether a file was deleted or truncated, and cannot be written again. The next start may then
     /// fail, so the node accepts no more messages.
     pub fn has_unsaved_files(&self) -> bool {

@@ -66,6 +66,16 @@ pub(crate) struct Formation {
 }
 
 impl Formation {
+    pub(crate) fn new(follower: Follower) -> Self {
+        Self {
+            node: follower.node.clone(),
+            members: follower.members.clone(),
+            follower,
+            waiting: Arc::default(),
+            adoption_lock: Arc::default(),
+        }
+    }
+
     /// Runs until the cluster is known and, on a founder, until the control group is initialized.
     pub(crate) async fn find_cluster(self) {
         let work = async {

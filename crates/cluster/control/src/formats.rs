@@ -43,6 +43,17 @@ pub struct Formats {
 }
 
 impl Formats {
+    pub(crate) fn new(access: &Access, loads: &Loads) -> Self {
+        Self {
+            node: access.node.clone(),
+            control: access.control.clone(),
+            members: access.members.clone(),
+            access: access.clone(),
+            loads: loads.clone(),
+            confirmed: Arc::default(),
+        }
+    }
+
     /// The versions that this node reports.
     pub(crate) fn supported_versions(&self) -> SupportedVersions {
         SupportedVersions {

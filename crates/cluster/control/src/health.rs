@@ -177,6 +177,34 @@ pub struct Health {
 }
 
 impl Health {
+    pub(crate) fn new(
+        access: &Access,
+        disk: &Disk,
+        announcer: Announcer,
+        time: Timekeeper,
+        events: mpsc::Sender<Event>,
+    ) -> Self {
+        Self {
+            node: access.node.clone(),
+            control: access.control.clone(),
+            members: access.members.clone(),
+            access: access.clone(),
+            disk: disk.clone(),
+            announcer,
+            seed_check: SeedCheck::new(&access.members),
+            time,
+            events,
+            readiness: watch::Sender::new(Readiness::NotReady(String::from("starting"))),
+            is_draining: Arc::default(),
+            is_returning: Arc::default(),
+            has_synced: Arc::default(),
+            lease: Lease::new(),
+            renewed: watch::Sender::default(),
+            is_out: watch::Sender::default(),
+            settings_objection: Arc::default(),
+        }
+    }
+
     /// Keeps [`readiness`](Self::readiness) and the lease up to date. Disconnects all clients if
     /// the node is split off from its seeds, and before the cluster can declare it down.
     pub(crate) async fn watch_readiness(self) {

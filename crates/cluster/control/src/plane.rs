@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use magpie_partitions::interface::status::fatal_switch::FatalSwitch;
-use magpie_partitions::{Event, Partitions, Readiness, StartError};
+use magpie_partitions::{Event, Partitions, StartError};
 use magpie_raft::{Registry, Stores};
 use magpie_rpc::{Guard, Identity, MESSAGE_BYTES_MAX, NodeTls};
 use magpie_storage::Log;
 use magpie_task::{OpaqueArc, spawn};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
@@ -21,13 +21,10 @@ use crate::follow::Follower;
 use crate::fork::stop_at_fork;
 use crate::formation::Formation;
 use crate::formation::announce::Announcer;
-use crate::formation::foreign_seeds::SeedCheck;
 use crate::formation_service::FormationService;
 use crate::formats::Formats;
 use crate::group::ControlGroup;
-use crate::group::currency::Currency;
 use crate::health::Health;
-use crate::health::lease::Lease;
 use crate::identity_file::IdentityFile;
 use crate::members::Members;
 use crate::members::load::Loads;
@@ -96,8 +93,7 @@ pub struct ControlPlane {
     pub(crate) node: OpaqueArc<ThisNode>,
     pub(crate) relays: Relays,
     pub(crate) checker: ConsistencyChecker,
-    pub(crate) seed_check: SeedCheck,
-    #[cfg(test)]
+    registry: Registry,
     pub(crate) formation: Formation,
 }
 
@@ -126,53 +122,12 @@ impl ControlPlane {
         let control = ControlGroup::new(node.clone());
         let members = Members::new(&control);
         let time = Timekeeper::open(&control, parts.tls).await;
-        let relays = Relays {
-            node: node.clone(),
-            control: control.clone(),
-            members: members.clone(),
-            routes: Arc::default(),
-        };
         let budget = Budget::new(&node, &control);
-        let access = Access {
-            budget: budget.clone(),
-            node: node.clone(),
-            control: control.clone(),
-            members: members.clone(),
-            policy: watch::Sender::default(),
-            currency: Currency::default(),
-            token_validity: Arc::default(),
-            is_policy_known: Arc::default(),
-            is_policy_current: Arc::default(),
-        };
-        let loads = Loads {
-            node: node.clone(),
-            control: control.clone(),
-            members: members.clone(),
-            load: Arc::default(),
-        };
-        let formats = Formats {
-            node: node.clone(),
-            control: control.clone(),
-            members: members.clone(),
-            access: access.clone(),
-            loads: loads.clone(),
-            confirmed: Arc::default(),
-        };
-        let checker = ConsistencyChecker {
-            node: node.clone(),
-            control: control.clone(),
-            members: members.clone(),
-            partitions: partitions.clone(),
-            compared: Arc::default(),
-        };
-        let disk = Disk {
-            node: node.clone(),
-            control: control.clone(),
-            log: parts.log,
-            stores: parts.stores,
-            disk_shortfall: Arc::default(),
-            has_unsaved_files: Arc::default(),
-        };
+        let access = Access::new(&members, &budget);
+        let loads = Loads::new(&members);
+        let formats = Formats::new(&access, &loads);
+        let checker = ConsistencyChecker::new(&members, &partitions);
+        let disk = Disk::new(&control, parts.log, parts.stores);
         let replicas = Replicas {
             budget: budget.clone(),
             node: node.clone(),
@@ -187,184 +142,146 @@ impl ControlPlane {
                 node.config.history_index_bytes,
             ),
         };
-        let follower = Follower {
+        let formation = Formation::new(Follower {
             node: node.clone(),
             control: control.clone(),
             members: members.clone(),
             access: access.clone(),
-            replicas: replicas.clone(),
+            replicas,
+        });
+        let announcer = Announcer::new(&formation, &registry);
+        let this = Self {
+            health: Health::new(&access, &disk, announcer, time, parts.events),
+            removal: Removal::new(&members),
+            relays: Relays::new(&members),
+            control,
+            members,
+            access,
+            budget,
+            formats,
+            loads,
+            disk,
+            node,
+            registry,
+            checker,
+            formation,
         };
-        let formation = Formation {
-            node: node.clone(),
-            members: members.clone(),
-            follower: follower.clone(),
-            waiting: Arc::default(),
-            adoption_lock: Arc::default(),
+        this.open_groups().await?;
+        this.spawn_membership_tasks();
+        this.spawn_placement_tasks();
+        this.spawn_health_tasks();
+        let services = this.services();
+        Ok((this, services))
+    }
+
+    /// The groups on disk load their state now, but take part in Raft only once the announcer allows it.
+    async fn open_groups(&self) -> Result<(), StartError> {
+        let Some(cluster) = self.node.file.cluster() else {
+            return Ok(());
         };
-        let announcer = Announcer {
-            node: node.clone(),
-            control: control.clone(),
-            members: members.clone(),
-            registry: registry.clone(),
-            waiting: Arc::clone(&formation.waiting),
-            announced: watch::Sender::default(),
-            incarnation_rejected: Arc::default(),
-        };
-        let seed_check = SeedCheck {
-            node: node.clone(),
-            control: control.clone(),
-            members: members.clone(),
-            findings: Arc::default(),
-        };
-        let removal = Removal {
-            node: node.clone(),
-            control: control.clone(),
-            members: members.clone(),
-        };
-        let health = Health {
-            node: node.clone(),
-            control: control.clone(),
-            members: members.clone(),
-            access: access.clone(),
-            disk: disk.clone(),
-            announcer: announcer.clone(),
-            seed_check: seed_check.clone(),
-            time: time.clone(),
-            events: parts.events,
-            readiness: watch::Sender::new(Readiness::NotReady(String::from("starting"))),
-            is_draining: Arc::default(),
-            is_returning: Arc::default(),
-            has_synced: Arc::default(),
-            lease: Lease::new(),
-            renewed: watch::Sender::default(),
-            is_out: watch::Sender::default(),
-            settings_objection: Arc::default(),
-        };
-        let pinger = Pinger {
-            node: node.clone(),
-            control: control.clone(),
-            members: members.clone(),
-            relays: relays.clone(),
-            loads: loads.clone(),
-            formats: formats.clone(),
-            checker: checker.clone(),
-            announcer: announcer.clone(),
-            health: health.clone(),
-        };
+        self.node.identity.join(cluster);
+        self.registry.hold_back();
+        let follower = &self.formation.follower;
+        follower.start_control().await?;
+        follower.replicas.start_partitions_on_disk().await?;
+        Ok(())
+    }
+
+    fn spawn_membership_tasks(&self) {
+        spawn(stop_at_fork(self.node.clone(), self.registry.clone()));
+        spawn(self.formation.clone().find_cluster());
+        spawn(self.health.announcer.clone().run());
+        spawn(self.members.clone().look_for_members());
+        spawn(self.health.seed_check.clone().check_seeds());
+        spawn(self.pinger().ping_all());
+        spawn(self.health.time.clone().run());
+        spawn(self.relays.clone().restore_direct_links());
+        spawn(self.control.clone().withdraw_stale_routes());
+        spawn(self.access.clone().keep_confirming());
+        spawn(self.access.clone().keep_revocations_tidy());
+        spawn(self.formats.clone().keep_format());
+    }
+
+    fn spawn_placement_tasks(&self) {
+        let node = &self.node;
+        spawn(self.formation.follower.replicas.clone().place_replicas());
         let control_leader = ControlLeader {
             node: node.clone(),
-            control: control.clone(),
-            members: members.clone(),
-            formats: formats.clone(),
+            control: self.control.clone(),
+            members: self.members.clone(),
+            formats: self.formats.clone(),
         };
-        let partition_leader = PartitionLeader {
-            node: node.clone(),
-            control: control.clone(),
-            members: members.clone(),
-            checker: checker.clone(),
-            partitions: partitions.clone(),
-            budget: budget.clone(),
-            refused: Arc::default(),
-            handed: Arc::default(),
-        };
-        let prober = Prober {
-            members: members.clone(),
-            relays: relays.clone(),
-            log: disk.log.clone(),
-        };
-        let failover = Failover {
-            node: node.clone(),
-            registry: registry.clone(),
-        };
-        let formation_service = FormationService {
-            node: node.clone(),
-            control: control.clone(),
-            members: members.clone(),
-            relays: relays.clone(),
-            formation: formation.clone(),
-            announcer: announcer.clone(),
-            seed_check: seed_check.clone(),
-            removal: removal.clone(),
-            health: health.clone(),
-        };
-        let membership_service = MembershipService {
-            node: node.clone(),
-            control: control.clone(),
-            members: members.clone(),
-            relays: relays.clone(),
-            pinger: pinger.clone(),
-        };
-
-        if let Some(cluster) = node.file.cluster() {
-            node.identity.join(cluster);
-            // The groups load their state now, but take part in Raft only once the announcer allows it.
-            registry.hold_back();
-            follower.start_control().await?;
-            replicas.start_partitions_on_disk().await?;
-        }
-        spawn(stop_at_fork(node.clone(), registry.clone()));
-        spawn(formation.clone().find_cluster());
-        spawn(announcer.run());
-        spawn(members.clone().look_for_members());
-        spawn(seed_check.clone().check_seeds());
-        spawn(pinger.ping_all());
-        spawn(time.run());
-        spawn(relays.clone().restore_direct_links());
-        spawn(control.clone().withdraw_stale_routes());
-        spawn(access.clone().keep_confirming());
-        spawn(access.clone().keep_revocations_tidy());
-        spawn(replicas.place_replicas());
         spawn(control_leader.lead_control());
+        let partition_leader = PartitionLeader::new(&self.checker, &self.budget);
         node.groups.lead(
             &node.stop,
             partition_leader,
             PartitionLeader::lead_partition,
         );
-        spawn(health.clone().watch_readiness());
-        spawn(health.clone().renew_lease());
-        spawn(prober.run());
-        spawn(
-            node.stop
-                .clone()
-                .run_until_cancelled_owned(Watchdog::new(&health).run()),
-        );
-        spawn(failover.run_failover());
-        spawn(formats.clone().keep_format());
-        spawn(
-            node.stop
-                .clone()
-                .run_until_cancelled_owned(budget.clone().run()),
-        );
-        spawn(disk.clone().compare_with_disk());
-
-        let for_members = MembershipServer::new(membership_service)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let for_strangers = FormationServer::new(formation_service);
-        let services = Routes::new(registry.service(&node.guard))
-            .add_service(registry.lineage_service(&node.guard))
-            .add_service(InterceptedService::new(for_members, node.guard.members()))
-            .add_service(InterceptedService::new(
-                for_strangers,
-                node.guard.strangers(),
-            ));
-        let this = Self {
-            control,
-            members,
-            access,
-            budget,
-            health,
-            formats,
-            loads,
-            disk,
-            removal,
-            node,
-            relays,
-            checker,
-            seed_check,
-            #[cfg(test)]
-            formation,
+        let failover = Failover {
+            node: node.clone(),
+            registry: self.registry.clone(),
         };
-        Ok((this, services))
+        spawn(failover.run_failover());
+        self.spawn_until_stop(self.budget.clone().run());
+    }
+
+    fn spawn_health_tasks(&self) {
+        spawn(self.health.clone().watch_readiness());
+        spawn(self.health.clone().renew_lease());
+        let prober = Prober {
+            members: self.members.clone(),
+            relays: self.relays.clone(),
+            log: self.disk.log.clone(),
+        };
+        spawn(prober.run());
+        self.spawn_until_stop(Watchdog::new(&self.health).run());
+        spawn(self.disk.clone().compare_with_disk());
+    }
+
+    fn spawn_until_stop(&self, task: impl Future<Output = ()> + Send + 'static) {
+        spawn(self.node.stop.clone().run_until_cancelled_owned(task));
+    }
+
+    fn pinger(&self) -> Pinger {
+        Pinger {
+            node: self.node.clone(),
+            control: self.control.clone(),
+            members: self.members.clone(),
+            relays: self.relays.clone(),
+            loads: self.loads.clone(),
+            formats: self.formats.clone(),
+            checker: self.checker.clone(),
+            announcer: self.health.announcer.clone(),
+            health: self.health.clone(),
+        }
+    }
+
+    fn services(&self) -> Routes {
+        let for_strangers = FormationServer::new(FormationService {
+            node: self.node.clone(),
+            control: self.control.clone(),
+            members: self.members.clone(),
+            relays: self.relays.clone(),
+            formation: self.formation.clone(),
+            announcer: self.health.announcer.clone(),
+            seed_check: self.health.seed_check.clone(),
+            removal: self.removal.clone(),
+            health: self.health.clone(),
+        });
+        let for_members = MembershipServer::new(MembershipService {
+            node: self.node.clone(),
+            control: self.control.clone(),
+            members: self.members.clone(),
+            relays: self.relays.clone(),
+            pinger: self.pinger(),
+        })
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        let guard = &self.node.guard;
+        Routes::new(self.registry.service(guard))
+            .add_service(self.registry.lineage_service(guard))
+            .add_service(InterceptedService::new(for_members, guard.members()))
+            .add_service(InterceptedService::new(for_strangers, guard.strangers()))
     }
 }

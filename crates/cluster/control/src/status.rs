@@ -106,7 +106,7 @@ impl ControlPlane {
             members,
             groups: control.into_iter().chain(partitions).collect(),
             routes,
-            foreign_seeds: self.seed_check.foreign_seeds(),
+            foreign_seeds: self.health.seed_check.foreign_seeds(),
             secret_refusals: self.members.secret_refusals(),
             under_replicated: self.under_replicated(&lacking),
             missing_history: self.by_name(&lacking),

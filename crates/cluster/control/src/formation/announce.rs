@@ -12,6 +12,7 @@ use magpie_task::{Backoff, OpaqueArc};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use super::Formation;
 use crate::group::ControlGroup;
 use crate::members::Members;
 use crate::members::hello::hello;
@@ -45,6 +46,18 @@ pub(crate) struct Announcer {
 }
 
 impl Announcer {
+    pub(crate) fn new(formation: &Formation, registry: &Registry) -> Self {
+        Self {
+            node: formation.node.clone(),
+            control: formation.members.control.clone(),
+            members: formation.members.clone(),
+            registry: registry.clone(),
+            waiting: Arc::clone(&formation.waiting),
+            announced: watch::Sender::default(),
+            incarnation_rejected: Arc::default(),
+        }
+    }
+
     /// Runs until the node stops. After a restart, it first rules out that this node is a copy.
     pub(crate) async fn run(self) {
         if !self.registry.is_open() {

@@ -100,6 +100,15 @@ pub(crate) struct SeedCheck {
 }
 
 impl SeedCheck {
+    pub(crate) fn new(members: &Members) -> Self {
+        Self {
+            node: members.node.clone(),
+            control: members.control.clone(),
+            members: members.clone(),
+            findings: Arc::default(),
+        }
+    }
+
     /// Asks the seeds for their identity as soon as this node has a cluster, and then periodically until the node stops.
     pub(crate) async fn check_seeds(self) {
         let check = &self.findings;

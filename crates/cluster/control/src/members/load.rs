@@ -80,6 +80,15 @@ pub struct Loads {
 }
 
 impl Loads {
+    pub(crate) fn new(members: &Members) -> Self {
+        Self {
+            node: members.node.clone(),
+            control: members.control.clone(),
+            members: members.clone(),
+            load: Arc::default(),
+        }
+    }
+
     /// Stores the broker's load report.
     pub fn report(&self, load: Load) {
         *self.load.load.lock() = load;

@@ -76,6 +76,15 @@ pub(crate) struct Relays {
 }
 
 impl Relays {
+    pub(crate) fn new(members: &Members) -> Self {
+        Self {
+            node: members.node.clone(),
+            control: members.control.clone(),
+            members: members.clone(),
+            routes: Arc::default(),
+        }
+    }
+
     /// The time after which a ping is late. A direct probe has as much longer than a relayed one, so a route changes only after a
     /// silence of `pause_max`.
     pub(crate) fn ping_late_after(&self) -> Duration {

@@ -97,6 +97,16 @@ pub(crate) struct ConsistencyChecker {
 }
 
 impl ConsistencyChecker {
+    pub(crate) fn new(members: &Members, partitions: &Partitions) -> Self {
+        Self {
+            node: members.node.clone(),
+            control: members.control.clone(),
+            members: members.clone(),
+            partitions: partitions.clone(),
+            compared: Arc::default(),
+        }
+    }
+
     /// Proposes a check if one is due and the pass is incomplete or the log has advanced.
     pub(crate) async fn compare(&self, group: &RaftGroup<PartitionState>, last: &mut Option<Last>) {
         if !self.control.allows(Version::REPLICA_COMPARISON) || group.members().voters.len() < 2 {

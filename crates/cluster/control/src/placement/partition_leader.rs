@@ -64,6 +64,19 @@ pub(crate) struct PartitionLeader {
 }
 
 impl PartitionLeader {
+    pub(crate) fn new(checker: &ConsistencyChecker, budget: &Budget) -> Self {
+        Self {
+            node: checker.node.clone(),
+            control: checker.control.clone(),
+            members: checker.members.clone(),
+            partitions: checker.partitions.clone(),
+            checker: checker.clone(),
+            budget: budget.clone(),
+            refused: Arc::default(),
+            handed: Arc::default(),
+        }
+    }
+
     /// Runs the leader's periodic tasks during one term.
     pub(crate) async fn lead_partition(self, partition: PartitionId, group: Partition) {
         let mut term = Term::default();

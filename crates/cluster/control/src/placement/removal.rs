@@ -20,6 +20,14 @@ pub struct Removal {
 }
 
 impl Removal {
+    pub(crate) fn new(members: &Members) -> Self {
+        Self {
+            node: members.node.clone(),
+            control: members.control.clone(),
+            members: members.clone(),
+        }
+    }
+
     /// Permanently removes a member that is down. With `force`, data that only this member has is given up.
     ///
     /// # Errors
