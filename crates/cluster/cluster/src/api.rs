@@ -124,12 +124,20 @@ impl Deref for Cluster {
 }
 
 impl Cluster {
-    /// Resolves when this node knows its cluster and the number of partitions. There is no timeout, as it may have to wait for other nodes.
+    /// Resolves when this node knows its cluster, and that has reached the floor of the data format. There is no timeout, as it may have to
+    /// wait for other nodes.
     pub fn formed(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             // The sender lives in `self`.
             let _ = self.is_formed.subscribe().wait_for(|formed| *formed).await;
         })
+    }
+
+    /// Whether this node knows its cluster, so that members can be administered. Below the floor of the data format, that is so before
+    /// [`formed`](Self::formed) resolves.
+    #[must_use]
+    pub fn is_member(&self) -> bool {
+        self.control.settings().borrow().is_some()
     }
 
     /// Resolves when the node must stop itself: its disk failed, another incarnation superseded its data directory, or the cluster declared

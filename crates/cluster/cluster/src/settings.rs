@@ -8,8 +8,8 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use magpie_control::ControlGroup;
 use magpie_partitions::Partitions;
+use magpie_state::NodeId;
 use magpie_state::control::{ControlCommand, MemberState, SharedSettings};
-use magpie_state::{NodeId, Version};
 use tokio::sync::watch;
 
 use crate::{ClusterSettings, Error};
@@ -25,12 +25,10 @@ pub struct SettingsStore {
 /// The part of the local control state that decides the settings.
 #[derive(PartialEq, Eq)]
 pub struct SettingsView {
-    /// Empty in a data format that does not store them.
+    /// The values, and the files of the nodes.
     pub stored: Arc<SharedSettings>,
     /// The nodes whose files count.
     pub members: BTreeMap<NodeId, MemberState>,
-    /// Whether the data format stores settings. Otherwise each node uses its own file.
-    pub is_supported: bool,
     /// Whether it has everything that was committed before this node started.
     pub is_current: bool,
 }
@@ -52,7 +50,6 @@ impl SettingsStore {
             SettingsView {
                 stored: Arc::clone(state.shared_settings()),
                 members: members().map(|it| (it.id, it.state)).collect(),
-                is_supported: state.version() >= Version::SHARED_SETTINGS,
                 is_current: members().any(|it| it.node_incarnation() == self.partitions.local),
             }
         })

@@ -1,7 +1,7 @@
 //! Starts and stops a node's cluster subsystems. This module only wires them together; it holds no protocol rules.
 //!
-//! Storage, the gRPC services and the control plane start first. Streams, tails and read indexes follow once the cluster has formed, because they
-//! need the number of partitions.
+//! Storage, the gRPC services and the control plane start first. Streams, tails and features follow once the cluster has formed, because they
+//! need the number of partitions, and has reached the floor of the data format.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -377,7 +377,7 @@ fn add_services(
         .add_service(InterceptedService::new(operators, guard.members()))
 }
 
-/// Starts the data path, once the number of partitions is known.
+/// Starts the data path and the tasks of all features.
 fn form(cluster: &Features, settings: &Settings) {
     let Features {
         partitions,
@@ -417,6 +417,13 @@ fn form(cluster: &Features, settings: &Settings) {
         access.clone(),
         cluster.history.clone(),
     ));
+    cluster.queued.start();
+    cluster.history.start();
+    magpie_task::spawn(cluster.erasures.clone().run());
+    cluster.sinks.start();
+    partitions
+        .groups
+        .lead(&partitions.stop, (), clock::keep_time);
     cluster.is_formed.send_replace(true);
 }
 
@@ -444,29 +451,25 @@ async fn run(cluster: Cluster, disk: OnDisk, listener: TcpListener, services: Se
         groups: groups.clone(),
         store: Arc::clone(&disk.stores.rows),
     };
-    cluster.queued.start();
-    cluster.history.start();
-    magpie_task::spawn(cluster.erasures.clone().run());
-    cluster.sinks.start();
-    groups.lead(stop, (), clock::keep_time);
     let follow = async {
         let mut settings = cluster.control.settings();
-        if let Ok(known) = settings.wait_for(Option::is_some).await
-            && let Some(known) = &*known
-        {
-            form(&cluster, known);
-        }
+        let known = settings.wait_for(Option::is_some).await;
+        let Ok(Some(settings)) = known.map(|it| it.clone()) else {
+            return;
+        };
+        cluster.formats.reach_floor().await;
+        form(&cluster, &settings);
         tokio::join!(
             cluster.direct.follow_control(),
             cluster.erasures.spread_erasure_batches(),
-            cluster.erasures.erase_expired_messages()
+            cluster.erasures.erase_expired_messages(),
+            membership_files.maintain()
         );
     };
     tokio::select! {
         () = stop.cancelled() => {}
         () = follow => {}
         () = keep_reserves(&disk) => {}
-        () = membership_files.maintain() => {}
     }
     // The last check needs the groups. It fails only if it panics, which ends the process.
     let _ = watched.await;

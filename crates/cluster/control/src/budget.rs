@@ -12,9 +12,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use magpie_partitions::replica_task::Partition;
+use magpie_state::PartitionId;
 use magpie_state::control::{ControlCommand, ControlState, MemoryOffer};
 use magpie_state::partition::{MemoryShare, PartitionState};
-use magpie_state::{PartitionId, Version};
 use magpie_task::OpaqueArc;
 
 use self::offer::Held;
@@ -107,15 +107,10 @@ impl Budget {
         Some(offered.after(committed, state_bytes, index_bytes))
     }
 
-    /// The share that this node would offer its replica of a partition, also before data format 8.
-    pub(crate) fn own_share(&self, partition: PartitionId) -> Option<MemoryShare> {
-        let budget = self.next_offer()?.bytes;
-        let uses = self.replica_bytes();
-        let division = self
-            .control
-            .state(|it| it.divide(budget, uses.values().copied()));
-        let used = *uses.get(&partition)?;
-        Some(division.share(used).after(None, used, 0))
+    /// Whether the offer that this node would make covers its data; `None` until that is loaded.
+    pub(crate) fn fits_data(&self) -> Option<bool> {
+        let held = self.held()?;
+        Some(self.next_offer().is_none_or(|it| held.bytes <= it.bytes))
     }
 
     pub(crate) fn index_bytes(&self, partition: PartitionId) -> Option<u64> {
@@ -124,6 +119,7 @@ impl Budget {
 
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
+        self.control.until_floor().await;
         loop {
             self.update_ceiling();
             self.offer().await;
@@ -223,9 +219,6 @@ impl Budget {
     }
 
     async fn offer(&self) {
-        if !self.control.allows(Version::MEMORY_CEILING) {
-            return;
-        }
         let node = self.node.id();
         let offer = self.next_offer();
         let is_due = self.control.state(|state| {

@@ -143,6 +143,13 @@ impl Formation {
             }
             said.retain(|said| said.cluster == Some(required));
         }
+        if let Some(older) = said.iter().find(|it| it.newest < Version::FLOOR) {
+            return Next::Wait(format!(
+                "{} runs a release before {}, which cannot run beside this one: upgrade it first",
+                older.seed,
+                Version::FLOOR_RELEASE
+            ));
+        }
         for said in &said {
             if let Some(founding) = &said.founding
                 && founding.members.iter().any(|member| member.id == this)

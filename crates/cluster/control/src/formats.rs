@@ -2,17 +2,20 @@
 //!
 //! `magpie_state::control::raise` has the rules and the safety argument. Here, each member keeps its data directory in step with the state
 //! ([`keep_format`](Formats::keep_format)), any node may begin an upgrade ([`upgrade`](Formats::upgrade)), and the control group's
-//! leader completes it.
+//! leader completes it. [`floor`] has the rules for a cluster whose format is too old to serve.
+
+mod floor;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use magpie_failpoint::fail_point;
 use magpie_partitions::{Error, Fatal, Upgrade, UpgradeBlocker};
 use magpie_state::control::{ControlAnswer, ControlCommand, MemberState, Raise};
 use magpie_state::{NodeId, Version};
-use magpie_task::{Backoff, OpaqueArc};
+use magpie_task::{Backoff, Live, OpaqueArc};
 use tokio::time::Instant;
 
 use crate::access::Access;
@@ -39,7 +42,9 @@ pub struct Formats {
     pub(crate) access: Access,
     pub(crate) loads: Loads,
     /// The upgrade attempt that this node has confirmed; 0 for none.
-    pub(crate) confirmed: Arc<AtomicU64>,
+    confirmed: Arc<AtomicU64>,
+    /// The names of the members that run an older release, while this node is below the floor.
+    older: Arc<Live<Vec<String>>>,
 }
 
 impl Formats {
@@ -51,6 +56,7 @@ impl Formats {
             access: access.clone(),
             loads: loads.clone(),
             confirmed: Arc::default(),
+            older: Arc::default(),
         }
     }
 
@@ -60,6 +66,10 @@ impl Formats {
             newest: self.node.newest(),
             confirmed: self.confirmed.load(Ordering::Relaxed),
             release: String::from(env!("CARGO_PKG_VERSION")),
+            fits_budget: match self.control.allows(Version::FLOOR) {
+                true => None,
+                false => self.access.budget.fits_data(),
+            },
         }
     }
 
@@ -138,6 +148,7 @@ impl Formats {
                 return false;
             }
             tracing::info!(target: LOG, format = %wanted, "data format of the data directory changed");
+            fail_point!("format.marked", [&self.node.config.node_name]);
         }
         let attempt = raise.map_or(0, |raise| raise.attempt);
         self.confirmed.store(attempt, Ordering::Relaxed);
@@ -261,8 +272,7 @@ impl Formats {
         })
     }
 
-    /// An upgrade to the newest format that every member has recently reported, or `None` if that is not newer than the current one. No
-    /// member may run 0.1.0, which would skip the upgrade's commands.
+    /// An upgrade to the newest format that every member has recently reported, or `None` if that is not newer than the current one.
     fn possible(&self) -> Result<Option<Raise>, Error> {
         let (version, members) = self.control.state(|state| {
             let members: Vec<NodeId> = state.members().keys().copied().collect();
@@ -292,18 +302,26 @@ impl Formats {
 
     async fn prepare(&self, raise: Raise) -> Result<(), Error> {
         tracing::info!(target: LOG, format = %raise.to, "preparing a new data format");
-        self.control
-            .execute(ControlCommand::PrepareRaise(raise))
-            .await
+        let command = ControlCommand::PrepareRaise(raise);
+        self.control.execute(command).await?;
+        fail_point!("format.prepared", [&self.node.config.node_name]);
+        Ok(())
     }
 
-    /// On the control group's leader: begins an upgrade once all members have supported it for `upgrade_after`, and completes one that all
-    /// have confirmed.
+    /// On the control group's leader: begins an upgrade to the floor as soon as it can, and any other once all members have supported it
+    /// for `upgrade_after`. It completes one that all have confirmed.
     pub(crate) async fn lead_versions(&self, repeated: &mut Option<Instant>) {
         let Some(raise) = self.control.state(|state| state.raise()) else {
-            if self.is_auto_upgrade_due()
-                && let Ok(Some(raise)) = self.possible()
-            {
+            let is_below_floor = self.control.state(|it| it.version()) < Version::FLOOR;
+            let is_due = match is_below_floor {
+                true => self.is_floor_due(),
+                false => self.is_auto_upgrade_due(),
+            };
+            if is_due && let Ok(Some(mut raise)) = self.possible() {
+                if is_below_floor {
+                    // The operator can then still go back to the previous release.
+                    raise.to = Version::FLOOR;
+                }
                 // The next round checks the outcome.
                 let _ = self.prepare(raise).await;
             }
@@ -319,10 +337,12 @@ impl Formats {
             .iter()
             .all(|(_, supported_versions)| has_confirmed(supported_versions))
         {
+            fail_point!("format.confirmed", [&self.node.config.node_name]);
             let confirmed = member_versions.into_iter().map(|(node, _)| node).collect();
             let command = ControlCommand::CommitRaise { raise, confirmed };
             if let Ok((_, ControlAnswer::Done)) = self.control.propose(command).await {
                 tracing::info!(target: LOG, format = %raise.to, "the cluster writes a new data format");
+                fail_point!("format.raised", [&self.node.config.node_name]);
             }
             return;
         }

@@ -169,6 +169,15 @@ impl ControlGroup {
         self.format().get() >= version
     }
 
+    /// Resolves when the cluster has reached the floor of the data format.
+    pub(crate) async fn until_floor(&self) {
+        // The sender is in `self`.
+        let _ = self
+            .applied()
+            .wait_for(|_| self.allows(Version::FLOOR))
+            .await;
+    }
+
     /// Fails with [`Error::TooNew`] if the cluster's data format lacks something that `command` uses.
     pub fn check_format(&self, command: &ControlCommand) -> Result<(), Error> {
         let mut requirements = command.requirements().into_iter();
@@ -266,11 +275,18 @@ impl ControlGroup {
         self.view.applied.send_replace(index);
     }
 
-    /// Installs the check that rejects calls from ended incarnations, and from nodes that cannot read the cluster's data format.
+    /// Installs the check that rejects calls from ended incarnations, from nodes that cannot read the cluster's data format, and
+    /// from older releases while this node is below the floor.
     fn set_doorkeeper(&self) {
         let incarnations = Arc::clone(&self.view.incarnations);
         let format = self.format().clone();
+        let (file, newest) = (self.node.file.clone(), self.node.newest());
         self.node.guard.set_doorkeeper(move |peer| {
+            if peer.newest < newest && file.is_below_floor() {
+                return Err(String::from(
+                    "this node cannot run beside an older release in so old a data format: see its log",
+                ));
+            }
             let version = format.get();
             if peer.newest < version {
                 return Err(version.refuses(peer.newest));

@@ -58,6 +58,8 @@ pub(crate) struct Facts<'a> {
     pub(crate) is_set_aside: bool,
     pub(crate) has_lease: bool,
     pub(crate) is_rolled_back: bool,
+    /// Why the data format is too old to serve clients.
+    pub(crate) floor_objection: Option<String>,
     /// Why the seeds keep a cluster of one from being ready.
     pub(crate) seeds_objection: Option<String>,
     /// Why the node cannot serve with the cluster-wide settings.
@@ -108,6 +110,9 @@ fn readiness(facts: &Facts<'_>) -> Readiness {
         return not(String::from(
             "the disk was rolled back, and the node is copying what it has lost; if this lasts, see docs/guides/cluster.md",
         ));
+    }
+    if let Some(why) = &facts.floor_objection {
+        return not(why.clone());
     }
     if !(facts.is_confirmed)(CONTROL) {
         let why = format!("{NO_QUORUM}: no leader of the control group answered lately");
@@ -342,6 +347,7 @@ impl Health {
             is_set_aside: self.is_set_aside(),
             has_lease: self.lease.is_valid(Instant::now().into_std()),
             is_rolled_back: self.announcer.registry.is_rolled_back(),
+            floor_objection: self.announcer.formats.floor_objection(),
             seeds_objection: self.seed_check.seeds_objection(),
             settings_objection: self.settings_objection(),
             time_objection: self.time.objection(),
@@ -404,6 +410,7 @@ mod tests {
             is_set_aside: false,
             has_lease: true,
             is_rolled_back: false,
+            floor_objection: None,
             seeds_objection: None,
             time_objection: None,
             is_disk_full: false,

@@ -161,6 +161,11 @@ impl IdentityFile {
         Version(self.inner.format.load(Ordering::Relaxed))
     }
 
+    /// Whether the directory belongs to a cluster whose format is too old to serve clients.
+    pub(crate) fn is_below_floor(&self) -> bool {
+        self.format() < Version::FLOOR && self.cluster().is_some()
+    }
+
     /// Marks the directory with a data format. The mark is on disk when this returns. Blocks.
     pub(crate) fn set_format(&self, version: Version) -> Result<(), magpie_storage::Error> {
         self.inner.dir.set_format(version.0)?;

@@ -10,7 +10,7 @@
 //! | `members` | [`Members`], [`Loads`] | addresses, ping replies, secrets, zones, restarts, broken links and relays |
 //! | `time` | [`Timekeeper`] | cluster time |
 //! | `budget` | [`Budget`] | the memory for replicated state |
-//! | `access`, `disk`, `formats` | [`Access`], [`Disk`], [`Formats`] | the access policy; this node's disk; upgrades of the data format |
+//! | `access`, `disk`, `formats` | [`Access`], [`Disk`], [`Formats`] | the access policy; this node's disk; upgrades of the data format, and its floor |
 //! | `placement` | [`Removal`] | local replicas, the leaders' periodic tasks, failover and consistency checks |
 //! | `follow` | | passes each change of the state on to the parts above |
 //! | `formation` | | forms or joins a cluster, announces each incarnation, and detects foreign seeds |

@@ -149,7 +149,7 @@ impl ControlPlane {
             access: access.clone(),
             replicas,
         });
-        let announcer = Announcer::new(&formation, &registry);
+        let announcer = Announcer::new(&formation, &registry, &formats);
         let this = Self {
             health: Health::new(&access, &disk, announcer, time, parts.events),
             removal: Removal::new(&members),
@@ -200,6 +200,7 @@ impl ControlPlane {
         spawn(self.access.clone().keep_confirming());
         spawn(self.access.clone().keep_revocations_tidy());
         spawn(self.formats.clone().keep_format());
+        self.spawn_until_stop(self.formats.clone().watch_floor());
     }
 
     fn spawn_placement_tasks(&self) {

@@ -23,7 +23,7 @@ use magpie_failpoint::case;
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_raft::RaftGroup;
 use magpie_state::control::{Member, Service, Slowness};
-use magpie_state::{NodeId, NodeIncarnation, StateMachine, Version};
+use magpie_state::{NodeId, NodeIncarnation, StateMachine};
 use magpie_task::OpaqueArc;
 use tokio::time::Instant;
 
@@ -83,6 +83,7 @@ impl Watchdog {
 
     /// Runs until it is dropped.
     pub(crate) async fn run(mut self) {
+        self.control.until_floor().await;
         loop {
             magpie_task::tick(self.node.config.heartbeat * 2).await;
             // This comes first, or a node that has just returned would be judged by its old fault.
@@ -155,8 +156,7 @@ impl Watchdog {
             let mut placed = state.placement().values();
             placed.any(|replicas| replicas.len() < NODES_MIN && replicas.contains(&id.node))
         });
-        let may = self.control.allows(Version::CRASH_LOOPS) && vitals.slow_after_ms > 0;
-        (may && !is_needed && !self.control.has_ended(id)).then_some(id)
+        (vitals.slow_after_ms > 0 && !is_needed && !self.control.has_ended(id)).then_some(id)
     }
 
     fn follow_state(&mut self) {
@@ -197,10 +197,7 @@ impl Watchdog {
         let Some(control) = self.node.groups.control() else {
             return;
         };
-        if id == self.node.local()
-            || !self.control.allows(Version::SERVICE_STATES)
-            || !self.can_spare(id, self.node.config.quorum_lost_after)
-        {
+        if id == self.node.local() || !self.can_spare(id, self.node.config.quorum_lost_after) {
             return;
         }
         if !control.is_leader() {

@@ -125,7 +125,6 @@ impl ControlPlane {
         let mut contents = group.with_state(|state| PartitionContents::of(state, &settings, count));
         let memory = &mut contents.memory;
         memory.index = self.budget.index_bytes(partition).unwrap_or(0);
-        memory.share = memory.share.or_else(|| self.budget.own_share(partition));
         memory.smallest = self.control.state(|it| it.smallest_budget());
         contents
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use magpie_clock::{Clock, Keeper, Report, Round, Sample, Saved, Standing};
 use magpie_rpc::NodeTls;
-use magpie_state::NodeId;
+use magpie_state::{NodeId, Version};
 use magpie_task::OpaqueArc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -107,7 +107,8 @@ impl Timekeeper {
         let control = control.filter(|_| !config.settings.get().is_provisional);
         let voters = control.map(|it| it.members().voters);
         let voters = Vec::from_iter(voters.into_iter().flatten().map(|node| node.0));
-        let has_quorum = self.node.has_control();
+        // Below the floor, no settings are in effect, so the clocks cannot agree yet.
+        let has_quorum = self.node.has_control() && self.control.allows(Version::FLOOR);
         let members: BTreeSet<NodeId> = self
             .control
             .state(|it| it.members().keys().copied().collect());

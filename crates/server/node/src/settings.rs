@@ -88,7 +88,7 @@ impl SettingsFollower {
         loop {
             let view = self.cluster.settings.view();
             let next = self.settled(&view);
-            if !view.is_supported || !view.is_current || next == *view.stored {
+            if !view.is_current || next == *view.stored {
                 return;
             }
             match self.cluster.settings.replace(next.clone()).await {
@@ -143,7 +143,7 @@ impl SettingsFollower {
         let mut installed = self.installed.lock().await;
         let view = self.cluster.settings.view();
         let is_recorded = || view.stored.agreed.is_some() && self.settled(&view) == *view.stored;
-        if installed.is_none() && !(view.is_current && (!view.is_supported || is_recorded())) {
+        if installed.is_none() && !(view.is_current && is_recorded()) {
             return;
         }
         let values = self.values(&view.stored);

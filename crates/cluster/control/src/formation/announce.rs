@@ -13,6 +13,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::Formation;
+use crate::formats::Formats;
 use crate::group::ControlGroup;
 use crate::members::Members;
 use crate::members::hello::hello;
@@ -37,6 +38,7 @@ pub(crate) struct Announcer {
     pub(crate) control: ControlGroup,
     pub(crate) members: Members,
     pub(crate) registry: Registry,
+    pub(crate) formats: Formats,
     /// Logs what the node is waiting for.
     pub(crate) waiting: Arc<ThrottledLog>,
     /// When the announcement was committed.
@@ -46,12 +48,13 @@ pub(crate) struct Announcer {
 }
 
 impl Announcer {
-    pub(crate) fn new(formation: &Formation, registry: &Registry) -> Self {
+    pub(crate) fn new(formation: &Formation, registry: &Registry, formats: &Formats) -> Self {
         Self {
             node: formation.node.clone(),
             control: formation.members.control.clone(),
             members: formation.members.clone(),
             registry: registry.clone(),
+            formats: formats.clone(),
             waiting: Arc::clone(&formation.waiting),
             announced: watch::Sender::default(),
             incarnation_rejected: Arc::default(),
@@ -199,7 +202,8 @@ impl Announcer {
         });
         let answers = futures::future::join_all(calls).await.into_iter().flatten();
         let clearing: BTreeSet<NodeId> = answers.chain([self.node.id()]).collect();
-        if self.node.fatal.is_tripped() {
+        // An older release would let this node lead, although it serves nobody.
+        if self.node.fatal.is_tripped() || self.formats.has_older_member().await {
             return false;
         }
         let voters = self
@@ -268,6 +272,9 @@ impl Announcer {
         channels: &mut HashMap<String, PeerChannel>,
     ) -> Option<ControlAnswer> {
         let control = self.node.groups.control()?;
+        if self.formats.has_older_member().await {
+            return None;
+        }
         // A leader that no node can call never receives the next term.
         if control.is_leader() && !self.members.is_replaced(control) {
             let (member, previous) = (self.node.member(), self.node.file.previous());

@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use magpie_raft::RaftGroup;
-use magpie_state::Version;
 use magpie_state::control::Service;
 use magpie_task::Backoff;
 
@@ -36,7 +35,7 @@ impl Health {
                 .map(|(_, group)| group)
         };
         let has_no_heir = partitions().any(|group| group.members().voters.len() == 1);
-        if has_no_heir || !self.control.allows(Version::SERVICE_STATES) {
+        if has_no_heir {
             return;
         }
         // A leader publishes wills and events, for which its routes must be current.

@@ -120,6 +120,8 @@ pub(crate) struct SupportedVersions {
     pub(crate) confirmed: u64,
     /// The release that it runs.
     pub(crate) release: String,
+    /// Below the floor, whether its data fits into its budget of memory; `None` until it is loaded.
+    pub(crate) fits_budget: Option<bool>,
 }
 
 /// A leader's report of its group's members.
@@ -132,6 +134,8 @@ pub(crate) struct Report {
     pub(crate) members: Members,
     /// The members that have not caught up with the leader's log.
     pub(crate) lagging: BTreeSet<NodeId>,
+    /// Whether the group is a partition that has yet to be raised to the floor of the data format.
+    pub(crate) is_below_floor: bool,
 }
 
 impl Peers {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use magpie_raft::{GroupId, RaftGroup};
-use magpie_state::NodeId;
+use magpie_state::{NodeId, Version};
 use tokio::time::Instant;
 
 use super::Members;
@@ -45,6 +45,7 @@ impl Members {
                 index: 0,
             },
             lagging: nodes(&led.lagging),
+            is_below_floor: led.is_below_floor,
         };
         self.peers.report(group, report);
     }
@@ -67,7 +68,12 @@ impl Members {
             .iter()
             // A new partition cannot route Will Messages until it is configured, so it is not reported before that.
             .filter(|(_, group)| group.with_state(|state| state.configured().is_some()))
-            .filter_map(|(_, group)| led_here(group, self.node.id(), within));
+            .filter_map(|(_, group)| {
+                led_here(group, self.node.id(), within).map(|led| proto::Led {
+                    is_below_floor: group.with_state(|it| it.version()) < Version::FLOOR,
+                    ..led
+                })
+            });
         control.into_iter().chain(partitions).collect()
     }
 }
@@ -99,5 +105,6 @@ fn led_here<M: magpie_state::StateMachine>(
         learners: ids(&members.learners),
         is_joint: members.is_joint,
         lagging: lagging.map(|node| node.0).collect(),
+        is_below_floor: false,
     })
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use magpie_partitions::ZoneStatus;
 use magpie_partitions::interface::group_ids::{CONTROL, group_of};
 use magpie_state::control::{ControlCommand, Member, MemberState, Zones};
-use magpie_state::{NodeId, PartitionId, Version};
+use magpie_state::{NodeId, PartitionId};
 
 use super::Members;
 
@@ -15,9 +15,6 @@ impl Members {
     /// On the control group's leader: commits the zones that have changed. Returns false while a member that is up may be in another zone
     /// than the recorded one, because replicas would then move twice.
     pub(crate) async fn record_zones(&self) -> bool {
-        if !self.control.allows(Version::ZONES) {
-            return true;
-        }
         let (recorded, up) = self.control.state(|state| {
             let up = state.members().values();
             let up = up.filter(|member| member.state == MemberState::Up);
@@ -72,10 +69,9 @@ impl Members {
             let members = state.members().keys().copied().collect();
             (members, state.settings().partitions)
         });
-        let affects_placement = self.control.allows(Version::ZONES);
         let empty = |name: &str| ZoneStatus {
             name: name.to_owned(),
-            affects_placement,
+            affects_placement: true,
             stops_control: false,
             stops_partitions: Vec::new(),
         };

@@ -14,7 +14,7 @@ use magpie_partitions::replica_task::propose;
 use magpie_partitions::{ConsistencyCheck, Fatal, Partitions};
 use magpie_raft::RaftGroup;
 use magpie_state::partition::{Digest, PartitionCommand, PartitionState};
-use magpie_state::{NodeId, PartitionId, Version};
+use magpie_state::{NodeId, PartitionId};
 use magpie_task::OpaqueArc;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -109,7 +109,7 @@ impl ConsistencyChecker {
 
     /// Proposes a check if one is due and the pass is incomplete or the log has advanced.
     pub(crate) async fn compare(&self, group: &RaftGroup<PartitionState>, last: &mut Option<Last>) {
-        if !self.control.allows(Version::REPLICA_COMPARISON) || group.members().voters.len() < 2 {
+        if group.members().voters.len() < 2 {
             return;
         }
         let is_due = last.as_ref().is_none_or(|last| {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_raft::RaftGroup;
 use magpie_state::control::{ControlCommand, ControlState, Member, MemberState, Zones, plan};
-use magpie_state::{NodeId, NodeIncarnation, PartitionId};
+use magpie_state::{NodeId, NodeIncarnation, PartitionId, Version};
 use magpie_task::OpaqueArc;
 use tokio::time::Instant;
 
@@ -84,7 +84,7 @@ impl ControlLeader {
             return;
         }
         self.declare_down(detector).await;
-        if self.members.record_zones().await {
+        if !self.control.allows(Version::FLOOR) || self.members.record_zones().await {
             self.keep_voters(control).await;
             self.place_partitions().await;
         }

@@ -106,14 +106,9 @@ impl PartitionLeader {
         // This comes first, so that a new partition has the cluster's data format by the time it serves clients.
         self.raise_partition(group).await;
         self.configure(partition, group).await;
-        if !self.node.config.settings.get().is_provisional {
-            self.limit(group).await;
-            self.publish_events(group).await;
-            self.publish_connection_events(group).await;
-            self.remove_push_cursor(group).await;
+        if self.control.allows(Version::FLOOR) {
+            self.maintain(group, term).await;
         }
-        self.end_streams(group, term).await;
-        self.checker.compare(group, &mut term.compared).await;
         let placed = self
             .control
             .state(|state| state.placement().get(&partition).cloned());
@@ -126,6 +121,18 @@ impl PartitionLeader {
         self.hand_to_preferred(partition, group, &placed, term)
             .await;
         placed[0] == self.node.id()
+    }
+
+    /// The tasks that a cluster below the floor of the data format leaves out.
+    async fn maintain(&self, group: &Partition, term: &mut Term) {
+        if !self.node.config.settings.get().is_provisional {
+            self.limit(group).await;
+            self.publish_events(group).await;
+            self.publish_connection_events(group).await;
+            self.remove_push_cursor(group).await;
+        }
+        self.end_streams(group, term).await;
+        self.checker.compare(group, &mut term.compared).await;
     }
 
     /// Records the partition's number and the partition count in its state, once.
@@ -149,9 +156,6 @@ impl PartitionLeader {
             return;
         };
         let mut limits = self.node.config.limits(partitions);
-        if !self.control.allows(Version::IDEMPOTENCY_KEYS) {
-            limits.keys_max = u64::MAX;
-        }
         limits.memory = self.budget.share_of(partition, group);
         if group.with_state(PartitionState::limits) != limits {
             let command = PartitionCommand::SetLimits(limits).encode();
@@ -162,8 +166,7 @@ impl PartitionLeader {
 
     /// Switches session events on or off as configured, and publishes the pending ones in one batch per round.
     async fn publish_events(&self, group: &Partition) {
-        let is_on =
-            self.node.config.settings.get().events && self.control.allows(Version::SESSION_EVENTS);
+        let is_on = self.node.config.settings.get().events;
         let (is_so, has_untold) =
             group.with_state(|state| (state.emits_events() == is_on, state.has_pending_events()));
         let command = match (is_so, has_untold) {
@@ -444,6 +447,7 @@ impl PartitionLeader {
         if group.with_state(PartitionState::version) < to {
             // The next round retries on failure.
             let _ = propose(group, &PartitionCommand::RaiseVersion { to }).await;
+            magpie_failpoint::fail_point!("format.partition_raised", [&self.node.config.node_name]);
         }
     }
 }

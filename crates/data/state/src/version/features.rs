@@ -258,6 +258,10 @@ impl Version {
 impl Version {
     /// The newest format that this release reads and writes.
     pub const NEWEST: Self = Self(9);
+    /// The oldest format in which this release serves clients: that of the previous release.
+    pub const FLOOR: Self = Self(8);
+    /// The release that introduced the [floor's](Self::FLOOR) format.
+    pub const FLOOR_RELEASE: &str = "0.7.0";
     /// The removal of an ACL rule can be refused if it is the last one.
     pub const LAST_RULE_GUARD: Self = Self(9);
     /// Revocations of tokens end with `auth.jwt_lifetime_max`, can be lifted, and number a million.
