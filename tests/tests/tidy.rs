@@ -8,6 +8,7 @@ mod tidy {
     mod changelog;
     mod conformance;
     mod features;
+    mod floor;
     mod messenger;
     mod methods;
     mod metrics;

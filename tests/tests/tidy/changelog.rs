@@ -46,7 +46,7 @@ fn missing_warnings(formats: &str, changelog: &str) -> Vec<String> {
 }
 
 /// Each release that has a constant in `features.rs`, with its newest format.
-fn newest_formats(source: &str) -> Vec<(&str, u32)> {
+pub(super) fn newest_formats(source: &str) -> Vec<(&str, u32)> {
     let mut found = Vec::new();
     let mut named = None;
     for line in source.lines().map(str::trim) {

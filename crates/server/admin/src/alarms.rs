@@ -602,7 +602,6 @@ mod tests {
         status.members[0].zone = Some("a".into());
         status.zones.push(ZoneStatus {
             name: "a".into(),
-            affects_placement: true,
             stops_control: false,
             stops_partitions: Vec::new(),
         });

@@ -129,6 +129,7 @@ mod tests {
                 ..Members::default()
             },
             lagging: ids(lagging),
+            is_below_floor: false,
         }
     }
 

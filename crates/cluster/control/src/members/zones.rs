@@ -71,7 +71,6 @@ impl Members {
         });
         let empty = |name: &str| ZoneStatus {
             name: name.to_owned(),
-            affects_placement: true,
             stops_control: false,
             stops_partitions: Vec::new(),
         };

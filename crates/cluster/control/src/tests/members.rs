@@ -61,46 +61,21 @@ fn a_fourth_node_joins_and_gets_replicas() {
 }
 
 #[test]
-fn zones_move_replicas_only_after_the_upgrade_to_format_4() {
+fn no_group_depends_on_the_zone_with_the_most_nodes() {
     let mut nodes = Nodes::new(&[1, 2, 3, 4]);
-    nodes.newest = Version(3);
     for (number, zone) in [(1, "a"), (2, "a"), (3, "b"), (4, "c")] {
         nodes.zone = Some(zone);
         nodes.start(number);
-        nodes.newest = Version::NEWEST;
     }
     nodes.all_ready();
-    let loads = |nodes: &Nodes| [1, 2, 3, 4].map(|it| nodes.node(it).groups.partitions().len());
-    let zone_a = |nodes: &Nodes| nodes.node(3).plane.status().zones.remove(0);
-    let reach = |nodes: &Nodes, expected: [usize; 4], stopped: usize| {
-        eventually(
-            || (loads(nodes), zone_a(nodes)),
-            || {
-                let is_reported = zone_a(nodes).stops_partitions.len() == stopped;
-                (is_settled(nodes) && loads(nodes) == expected && is_reported).then_some(())
-            },
-        );
-    };
-    reach(&nodes, [3, 3, 3, 3], 2);
-    assert!(!zone_a(&nodes).affects_placement);
-    assert!(nodes.node(3).state(|state| state.zones().is_empty()));
-
-    nodes.kill(1);
-    nodes.zone = Some("a");
-    nodes.start(1);
-    nodes.all_ready();
-    let asked = nodes.node(3);
+    let loads = || [1, 2, 3, 4].map(|it| nodes.node(it).groups.partitions().len());
+    let zone_a = || nodes.node(3).plane.status().zones.remove(0);
     eventually(
-        || asked.plane.formats.upgrade_status(),
+        || (loads(), zone_a()),
         || {
-            let _ = asked.block_on(asked.plane.formats.upgrade());
-            asked.plane.control.allows(Version(4)).then_some(())
+            let is_spared = zone_a().stops_partitions.is_empty() && !zone_a().stops_control;
+            (is_settled(&nodes) && loads() == [2, 2, 4, 4] && is_spared).then_some(())
         },
-    );
-    reach(&nodes, [2, 2, 4, 4], 0);
-    eventually(
-        || zone_a(&nodes),
-        || (!zone_a(&nodes).stops_control).then_some(()),
     );
 }
 

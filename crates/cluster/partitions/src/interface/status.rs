@@ -50,8 +50,6 @@ pub struct Status {
 pub struct ZoneStatus {
     /// The name that its nodes report.
     pub name: String,
-    /// False before data format 4.
-    pub affects_placement: bool,
     /// Whether its loss would stop the control group.
     pub stops_control: bool,
     /// The partitions that its loss would stop, in ascending order.

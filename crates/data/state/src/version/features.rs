@@ -80,8 +80,6 @@ impl Version {
     pub const SHARE_DECLINES: Self = Self(4);
     /// A share group pauses a stalled member.
     pub const SHARE_PAUSES: Self = Self(4);
-    /// A node passes on a direct message that its members of a share group cannot take.
-    pub const SHARE_REDIRECTS: Self = Self(4);
     /// Sinks export messages.
     pub const SINKS: Self = Self(4);
     /// A `waiting` event can name a client again after a cooldown.
@@ -116,14 +114,10 @@ impl Version {
     pub const HISTORY_FILE_SUMMARIES: Self = Self(5);
     /// Partitions record which ranges of history are dropped or lost.
     pub const HISTORY_GAPS: Self = Self(5);
-    /// A backup can continue an earlier one.
-    pub const INCREMENTAL_BACKUPS: Self = Self(5);
     /// Checkpoints write queued messages to payload files.
     pub const PAYLOAD_FILES: Self = Self(5);
     /// A partition remembers the connections that a takeover has superseded.
     pub const PREDECESSORS: Self = Self(5);
-    /// Push events can be addressed by membership instead of by session.
-    pub const PUSH_BY_MEMBERSHIP: Self = Self(5);
     /// A publish whose payload was replaced identifies the original.
     pub const REPLACED_PAYLOADS: Self = Self(5);
     /// A persistent session stores the terms of a replay, and that a member has ended it.
@@ -144,8 +138,6 @@ impl Version {
 impl Version {
     /// A restored cluster can start before its history has arrived.
     pub const AWAITED_HISTORY: Self = Self(6);
-    /// A restore takes earlier erasures from the earlier backups of a chain.
-    pub const CHAINED_ERASURE_RECORDS: Self = Self(6);
     /// The erasure of a topic or a user from old history has a later deadline.
     pub const DEFERRED_ERASURES: Self = Self(6);
     /// Erasures can be announced in the topics that they affect.
@@ -154,16 +146,12 @@ impl Version {
     pub const ERASURE_RECORD_OVERFLOW: Self = Self(6);
     /// A series of history files has a directory.
     pub const HISTORY_DIRECTORIES: Self = Self(6);
-    /// A follower learns of a commit at once only if it waits for the entry.
-    pub const LAZY_COMMITS: Self = Self(6);
     /// Chats have the requests `since`, `watch` and `typing`.
     pub const LIVE_CHATS: Self = Self(6);
     /// A directory lists the partitions that have a chat's members or a user's sessions.
     pub const MEMBERSHIP_DIRECTORY: Self = Self(6);
     /// A user's memberships are stored in pages, which digests select by user.
     pub const MEMBERSHIP_PAGES: Self = Self(6);
-    /// A backup can be taken one partition at a time.
-    pub const PARTITION_BACKUPS: Self = Self(6);
     /// A read marker can be set to a position from before the member joined.
     pub const RECEIPTS_BEFORE_JOIN: Self = Self(6);
     /// The expiry times of retries and of refused messages are recorded.
@@ -184,8 +172,6 @@ impl Version {
     pub const PRIVATE_MARKERS: Self = Self(7);
     /// The result of an attach says whether the session that it supersedes was persistent.
     pub const CLEAN_TAKEOVERS: Self = Self(7);
-    /// A chat list reports a gap in its row, and not by a reset.
-    pub const CHAT_GAPS: Self = Self(7);
     /// A user can clear a chat.
     pub const CLEARED_CHATS: Self = Self(7);
     /// ACL rules and API keys can be replaced, and a user records that `ctl apply` created it.
@@ -204,8 +190,6 @@ impl Version {
     pub const LINEAGE: Self = Self(7);
     /// Checkpoints write memberships to files, which the erasure of a topic clears everywhere.
     pub const MEMBERSHIP_FILES: Self = Self(7);
-    /// Chat lists count mentions, and push events report them.
-    pub const MENTIONS: Self = Self(7);
     /// A node that is slow or drained can be taken out of service.
     pub const SERVICE_STATES: Self = Self(7);
     /// The control group holds the cluster-wide settings.
@@ -222,14 +206,10 @@ impl Version {
     pub const CRASH_LOOPS: Self = Self(8);
     /// A membership has the texts `data` and `private`, and its changes can have a condition.
     pub const MEMBERSHIP_TEXTS: Self = Self(8);
-    /// The cursor of a chat list has a digest of the order of the chats that follow it.
-    pub const CHAT_ORDER_DIGESTS: Self = Self(8);
     /// Partitions publish an event for each connection that has ended.
     pub const CONNECTION_EVENTS: Self = Self(8);
     /// The route of a share group says whether the group keeps each topic on one member.
     pub const ORDERED_ROUTES: Self = Self(8);
-    /// A node that announces itself waits until it has been called back.
-    pub const DIAL_BACK: Self = Self(8);
     /// A backup replaces a recorded time that is in the future.
     pub const BACKUP_TIME_CORRECTIONS: Self = Self(8);
     /// Nodes offer a budget of memory, and partitions refuse growth beyond their share of it.
@@ -246,8 +226,6 @@ impl Version {
     pub const PASSWORDLESS_USERS: Self = Self(8);
     /// An attach can replace the session of another user.
     pub const SESSION_REPLACEMENT: Self = Self(8);
-    /// `$queue/` joins a share group, which an older release would not leave at an UNSUBSCRIBE.
-    pub const QUEUE_GROUPS: Self = Self(8);
     /// History rules and sinks can store QoS 0 messages.
     pub const STORED_QOS0: Self = Self(8);
     /// Partitions withdraw the push events of deleted messages.
@@ -258,10 +236,6 @@ impl Version {
 impl Version {
     /// The newest format that this release reads and writes.
     pub const NEWEST: Self = Self(9);
-    /// The oldest format in which this release serves clients: that of the previous release.
-    pub const FLOOR: Self = Self(8);
-    /// The release that introduced the [floor's](Self::FLOOR) format.
-    pub const FLOOR_RELEASE: &str = "0.7.0";
     /// The removal of an ACL rule can be refused if it is the last one.
     pub const LAST_RULE_GUARD: Self = Self(9);
     /// Revocations of tokens end with `auth.jwt_lifetime_max`, can be lifted, and number a million.

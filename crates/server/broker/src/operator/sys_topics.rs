@@ -155,7 +155,6 @@ fn add(sum: Load, load: Load) -> Load {
         messages_dropped: sum.messages_dropped + load.messages_dropped,
         sessions_waiting: sum.sessions_waiting + load.sessions_waiting,
         retained: sum.retained + load.retained,
-        settings_digest: 0,
     }
 }
 

@@ -41,11 +41,7 @@ impl ConfigFile {
 
     /// A file with a problem changes nothing.
     pub(super) async fn reload(&mut self, started: &Started, report: &mut Reloaded) {
-        let shares = started
-            .cluster
-            .as_ref()
-            .is_some_and(|it| it.settings.view().is_supported);
-        for problem in self.read(shares, report).await.err().unwrap_or_default() {
+        for problem in self.read(report).await.err().unwrap_or_default() {
             let message =
                 format!("no setting is reloaded, and the next start will fail: {problem}");
             add_warning(report, "config".to_owned(), message);
@@ -64,16 +60,15 @@ impl ConfigFile {
         }
     }
 
-    /// Unless the cluster `shares` its settings, the cluster-wide ones need a restart.
-    async fn read(&mut self, shares: bool, report: &mut Reloaded) -> Result<(), Vec<Problem>> {
+    async fn read(&mut self, report: &mut Reloaded) -> Result<(), Vec<Problem>> {
         let at_start = Arc::clone(&self.at_start);
         // A blocking task fails only when the runtime is shutting down.
         let read = spawn_blocking(move || at_start.read_again()).await;
         let Some(file) = read.unwrap_or(Ok(None))? else {
             return Ok(());
         };
-        self.report_restarts(&file, shares, report);
-        let changed = self.changes(&file, shares);
+        self.report_restarts(&file, report);
+        let changed = self.changes(&file);
         if changed.is_empty() {
             return Ok(());
         }
@@ -85,9 +80,7 @@ impl ConfigFile {
         report.reloaded.extend(changed);
         self.settings.send_modify(|it| {
             it.broker.copy_scope(&config.broker, Scope::Reloaded);
-            if shares {
-                it.votes.clone_from(&config.start_values.votes);
-            }
+            it.votes.clone_from(&config.start_values.votes);
         });
         self.log_level.send_replace(config.log_level);
         self.applied = config.start_values;
@@ -95,18 +88,18 @@ impl ConfigFile {
     }
 
     /// The settings that a reload of this file applies.
-    fn changes(&self, file: &StartValues, shares: bool) -> BTreeSet<String> {
+    fn changes(&self, file: &StartValues) -> BTreeSet<String> {
         let own = self.applied.differences(file).into_iter();
         let own = own.filter(|(_, key)| key.scope == Scope::Reloaded);
         let votes = &self.settings.borrow().votes;
         let voted = votes.keys().chain(file.votes.keys());
-        let voted = voted.filter(|it| shares && votes.get(*it) != file.votes.get(*it));
+        let voted = voted.filter(|it| votes.get(*it) != file.votes.get(*it));
         own.map(|(path, _)| path).chain(voted.cloned()).collect()
     }
 
-    fn report_restarts(&self, file: &StartValues, shares: bool, report: &mut Reloaded) {
+    fn report_restarts(&self, file: &StartValues, report: &mut Reloaded) {
         for (path, key) in self.at_start.differences(file) {
-            let is_applied = key.scope == Scope::Reloaded || (shares && key.is_cluster_wide());
+            let is_applied = key.scope == Scope::Reloaded || key.is_cluster_wide();
             if key.scope == Scope::Fixed {
                 let message =
                     "is fixed when the cluster forms, so not even a restart applies the change";
