@@ -169,7 +169,8 @@ impl Job<'_> {
             true => {
                 let last = self.node.last_backup().read()?;
                 let wanted = Wanted {
-                    cluster: ClusterId::parse(&last.cluster_id),
+                    cluster: ClusterId::parse(&last.cluster_id)
+                        .context("the node has not reported its cluster")?,
                     now,
                     full_every: args.full_every,
                     recipients: &recipients,

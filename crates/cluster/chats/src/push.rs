@@ -44,7 +44,6 @@ use recipients::Place;
 use round::{Round, Summary};
 use sent::SentEvents;
 
-
 /// The interval between checks for a due round, and between retries.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// A command ends with the event that reaches this size, or a quarter of the outbox.

@@ -18,8 +18,8 @@ pub struct StoredChain<'a> {
 
 /// The next backup, as far as it decides which chain it can continue.
 pub struct Wanted<'a> {
-    /// Its cluster. A node of release 0.4.0 does not report it; that node is offered the chain of the last name, and may refuse it.
-    pub cluster: Option<ClusterId>,
+    /// Its cluster.
+    pub cluster: ClusterId,
     /// The time of the request.
     pub now: Timestamp,
     /// The age of a full backup at which its chain ends.
@@ -60,9 +60,7 @@ impl Catalog {
     /// # Errors
     /// The reason why a full backup is needed.
     pub fn base(&self, wanted: &Wanted<'_>) -> Result<Sidecar, String> {
-        let last_named = self.entries().max_by_key(|it| it.name);
-        let cluster = wanted.cluster.or_else(|| last_named.map(|it| it.cluster));
-        let own = cluster.map_or(&[][..], |it| self.of(it));
+        let own = self.of(wanted.cluster);
         let same_job = own.iter().filter_map(|entry| {
             let sidecar = entry.sidecar.as_ref()?;
             (sidecar.recipients == wanted.recipients
@@ -83,7 +81,7 @@ impl Catalog {
                 }
                 (Some(_), _) => "--encrypt-to or --no-history has changed".to_owned(),
                 (None, Some(unknown)) => unknown.why.clone(),
-                (None, None) if last_named.is_some() => {
+                (None, None) if self.entries().next().is_some() => {
                     "the earlier ones are of another cluster, or from before a restore".to_owned()
                 }
                 (None, None) => "there is no earlier backup".to_owned(),

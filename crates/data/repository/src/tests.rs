@@ -156,7 +156,7 @@ impl Directory {
     /// The name of the base, or the reason why there is none.
     fn base(&self, hour: i64, recipients: &[String]) -> String {
         let wanted = Wanted {
-            cluster: Some(CLUSTER),
+            cluster: CLUSTER,
             now: at(hour),
             full_every: Duration::from_secs(24 * 3600),
             recipients,
