@@ -58,9 +58,8 @@ pub(super) async fn serve(node: Handle) {
 pub(crate) fn request(pid: u32, within: Duration) -> anyhow::Result<Reloaded> {
     let exchange = async {
         let address = address(pid).context("use the HTTP API or SIGHUP instead of --pid")?;
-        let stream = net::UnixStream::connect_addr(&address).with_context(|| {
-            format!("process {pid} is not a running node of release 0.4.0 or later")
-        })?;
+        let stream = net::UnixStream::connect_addr(&address)
+            .with_context(|| format!("process {pid} is not a running node"))?;
         stream.set_nonblocking(true)?;
         let stream = UnixStream::from_std(stream)?;
         let listener = stream.peer_cred()?.pid().map(i64::from);

@@ -9,7 +9,7 @@ use crate::{Error, Limits, PasswordHash, ScramVerifier};
 pub struct User {
     /// The password hash, for a CONNECT with user name and password.
     /// Without one, the user cannot log in, and exists for the limits of the clients whose
-    /// certificates have its name. That needs data format 8.
+    /// certificates have its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<PasswordHash>,
     /// The keys for enhanced authentication with SCRAM-SHA-256, if the operator enabled it for this user.

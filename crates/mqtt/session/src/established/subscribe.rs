@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use magpie_codec::{
-    AckProperties, Packet, PacketId, PacketType, QoS, ReasonCode, RetainHandling, SubAck,
-    Subscribe, SubscriptionOptions, Text, TopicFilter, UnsubAck, Unsubscribe,
+    Packet, PacketId, PacketType, QoS, ReasonCode, RetainHandling, SubAck, Subscribe,
+    SubscriptionOptions, Text, TopicFilter, UnsubAck, Unsubscribe,
 };
 
 use super::Established;
@@ -23,8 +23,6 @@ use crate::{
 const IN_ORDER: (&str, &str) = ("magpie-order", "topic");
 /// The same request as a suffix of the share name, for clients that cannot send properties.
 const IN_ORDER_BY_NAME: &str = ";magpie-order=topic";
-const NOT_IN_ORDER: &str =
-    "magpie-order needs data format 3: run `magpie ctl upgrade` once all nodes have this version";
 
 /// A filter up to this length counts only against the number of subscriptions.
 const FILTER_BYTES: usize = 256;
@@ -92,14 +90,6 @@ impl Request {
             Self::Refused(all) => (all.len(), 0),
         };
         filters * PENDING_FILTER_BYTES + text
-    }
-
-    /// Whether any subscription asks its share group for per-topic ordering.
-    fn wants_order(&self) -> bool {
-        let Self::Subscribe(requests) = self else {
-            return false;
-        };
-        requests.iter().flatten().any(|it| it.options.in_order)
     }
 }
 
@@ -429,7 +419,6 @@ impl Established {
             let mut reasons = reasons.into_iter();
             let mut next_reason = || reasons.next().unwrap_or(ReasonCode::UnspecifiedError);
             let is_subscribe = matches!(request, Request::Subscribe(_));
-            let wants_order = request.wants_order();
             let reasons: Vec<_> = match request {
                 Request::Subscribe(requests) => {
                     let grant = |request| match request {
@@ -444,14 +433,6 @@ impl Established {
                 }
                 Request::Refused(reasons) => reasons,
             };
-            let is_refused = reasons.contains(&ReasonCode::ImplementationSpecificError);
-            let tells = wants_order && is_refused && self.terms.problem_information;
-            let properties = tells.then(|| {
-                Box::new(AckProperties {
-                    reason_string: Some(Text::from_static(NOT_IN_ORDER)),
-                    ..AckProperties::default()
-                })
-            });
             // [MQTT-2.2.1-6], [MQTT-3.8.4-1], [MQTT-3.8.4-2], [MQTT-3.8.4-5], [MQTT-3.8.4-6], [MQTT-3.9.3-1], [MQTT-3.10.4-4], [MQTT-3.10.4-5],
             // [MQTT-3.10.4-6], [MQTT-3.11.3-1], [MQTT-2.3.1-7 v3.1.1], [MQTT-3.8.4-1 v3.1.1], [MQTT-3.8.4-2 v3.1.1], [MQTT-3.8.4-4 v3.1.1],
             // [MQTT-3.8.4-5 v3.1.1], [MQTT-3.9.3-1 v3.1.1], [MQTT-3.10.4-4 v3.1.1], [MQTT-3.10.4-5 v3.1.1], [MQTT-3.10.4-6 v3.1.1]: one acknowledgement
@@ -461,14 +442,14 @@ impl Established {
                     outputs.push_back(Output::Send(Packet::SubAck(SubAck {
                         packet_id,
                         reasons: groups.merge_subscribed(reasons),
-                        properties,
+                        properties: None,
                     })));
                 }
                 Asker::Client(packet_id, groups) => {
                     outputs.push_back(Output::Send(Packet::UnsubAck(UnsubAck {
                         packet_id,
                         reasons: groups.merge_unsubscribed(reasons),
-                        properties,
+                        properties: None,
                     })));
                 }
                 Asker::Node(number) => outputs.push_back(Output::SubscriptionChanged {

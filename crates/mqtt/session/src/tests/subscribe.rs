@@ -365,21 +365,6 @@ fn an_unsubscribe_from_a_queue_ends_both_subscriptions() {
 }
 
 #[test]
-fn a_client_is_told_why_its_group_cannot_keep_order() {
-    let mut driver = Driver::connected(ProtocolVersion::V5);
-    let outputs = driver.packet(plain(1, &["$share/g;magpie-order=topic/chat/#"]));
-    let refused = vec![ReasonCode::ImplementationSpecificError];
-    let outputs = driver.answer(ticket_of(&outputs), Answer::Subscribed(refused.clone()));
-    let [Output::Send(Packet::SubAck(suback))] = &outputs[..] else {
-        panic!("{outputs:?}")
-    };
-    assert_eq!(suback.reasons, refused);
-    let properties = suback.properties.as_ref().unwrap();
-    let why = properties.reason_string.as_ref().unwrap();
-    assert!(why.contains("magpie ctl upgrade"), "{why}");
-}
-
-#[test]
 fn a_bridge_needs_no_options() {
     let options = |version, is_bridge, filter| {
         let connect = Connect {
