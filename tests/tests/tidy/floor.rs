@@ -6,7 +6,7 @@ use super::changelog::newest_formats;
 use super::tree::{File, fail_on, root, short_path, sources};
 
 /// Besides `state`, these files read or write what a node stores in any format.
-const ON_DISK: [&str; 12] = [
+const ON_DISK: [&str; 11] = [
     "archive/history/maintain.rs",
     "archive/replica.rs",
     "archive/replica/erasure.rs",
@@ -18,7 +18,6 @@ const ON_DISK: [&str; 12] = [
     "raft/checkpoint/shards/write.rs",
     "raft/log_store.rs",
     "restore/directory.rs",
-    "cli/ctl/backup.rs",
 ];
 
 fn read(path: &str) -> String {

@@ -19,6 +19,7 @@ NAMES = sorted((file.name.removesuffix(".tar.xz") for file in SAMPLES.glob("*.ta
 DEFAULT_TIER = {*NAMES[:2], "format-4", "0.1.0"}
 # The nodes know each other by these ports. They are below those of the other suites, and of outgoing connections.
 CLUSTER_PORTS = (19881, 19882, 19883)
+FLOOR = 8
 DECADE_S = 3650 * 86_400
 SETTINGS = {"cluster.delayed": True, "cluster.erasure_record_age": f"{DECADE_S}s"}
 # The samples are old, so a start or a restore begins a clock hold, which would delay their scheduled messages.
@@ -44,6 +45,11 @@ class SampleCluster(Cluster):
 
     def wait_ready(self, seconds: float = 120) -> float:
         return wait_until("all nodes are ready", seconds, lambda: all(node.is_ready() for node in self.nodes), every=0.25)
+
+
+def marked_format(node: Node) -> int:
+    """Returns the data format with which the node's directory is marked."""
+    return int((node.directory / "FORMAT").read_text())
 
 
 def case(name: str, *parameters: object) -> object:

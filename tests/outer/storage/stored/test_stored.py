@@ -3,6 +3,7 @@
 import contextlib
 import os
 import shutil
+import signal
 import struct
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -12,11 +13,13 @@ import pytest
 import packets
 from kit import programs
 from kit.runner.isolation import CLONE_NEWNET, libc
+from report import wait_until
 from storage.inspection import newest_format
 from storage.stored import features, format_7, format_8
 from storage.stored.sample import (
     ANN,
     CHAT,
+    FLOOR,
     JOBS,
     LOG,
     NAMES,
@@ -25,6 +28,7 @@ from storage.stored.sample import (
     awaiting_will,
     case,
     expect,
+    marked_format,
     mosquitto,
     persistent,
     publish_once,
@@ -35,6 +39,8 @@ from storage.stored.sample import (
 pytestmark = pytest.mark.default
 
 CLUSTERS_MAX = 4
+# The fail points of the raise to the floor. With each step, a later one is armed, so that the other nodes cannot complete the raise.
+RAISE_STEPS = [("prepared", "confirmed"), ("marked", "confirmed"), ("confirmed",), ("raised", "partition_raised"), ("partition_raised",)]
 
 
 @pytest.fixture(scope="module")
@@ -81,7 +87,10 @@ def check_sample(magpie, name, on_exit):
     home = cluster.home
     one, two, three = cluster.nodes
     unpack(name, home)
+    if marked_format(one) < FLOOR and b"FAILPOINTS_FILE" in magpie.read_bytes():
+        kill_at_each_step(cluster)
     with cluster:
+        assert [marked_format(node) for node in cluster.nodes] == [FLOOR] * 3
         with awaiting_will(one):
             check_sessions(cluster)
             if (home / "api_key").exists():
@@ -94,6 +103,22 @@ def check_sample(magpie, name, on_exit):
             format_7.check_wills(two)
         if (home / format_8.FILE).exists():
             format_8.check_wills(two)
+
+
+def kill_at_each_step(cluster):
+    """Only a debug build has fail points."""
+    for steps in RAISE_STEPS:
+        for node in cluster.nodes:
+            points = cluster.home / f"{node.name}.failpoints"
+            points.write_text("".join(f"format.{step} - 1 kill\n" for step in steps))
+            node.environment["FAILPOINTS_FILE"] = str(points)
+            node.start()
+        wait_until(f"a node dies at {steps}", 120, lambda: any(node.process.poll() is not None for node in cluster.nodes), every=0.005)
+        for node in cluster.nodes:
+            node.process.kill()
+        for node in cluster.nodes:
+            assert node.process.wait() == -signal.SIGKILL, node.log_tail()
+            del node.environment["FAILPOINTS_FILE"]
 
 
 def check_sessions(cluster):
@@ -130,7 +155,7 @@ def check_sessions(cluster):
 def check_upgrade(cluster):
     """The data is the same in the newest format, after every row was written to the store and read from it again."""
     one, two, _ = cluster.nodes
-    if int((one.directory / "FORMAT").read_text()) < newest_format(one.magpie):
+    if marked_format(one) < newest_format(one.magpie):
         one.ctl("upgrade")
     one.ctl("erasure", "topic", "long/none")
     one.ctl("erasure", "flush")

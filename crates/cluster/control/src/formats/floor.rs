@@ -9,6 +9,7 @@
 //! | otherwise | raises the format as in any upgrade, and serves when every group has it |
 
 use magpie_partitions::interface::group_ids::group_of;
+use magpie_state::partition::PartitionState;
 use magpie_state::{PartitionId, Version};
 use magpie_task::Backoff;
 
@@ -21,7 +22,12 @@ impl Formats {
     /// Resolves when the node may start its features. Call it once the control state names a
     /// cluster. Above the floor it needs no quorum, so that operators can still use such a node.
     pub async fn reach_floor(&self) {
-        let was_below = self.control.state(|it| it.version()) < Version::FLOOR;
+        // A new partition is raised before it is configured.
+        let is_old =
+            |it: &PartitionState| it.configured().is_some() && it.version() < Version::FLOOR;
+        let replicas = self.node.groups.partitions();
+        let was_below = self.control.state(|it| it.version()) < Version::FLOOR
+            || replicas.into_iter().any(|(_, it)| it.with_state(is_old));
         while !self.control.allows(Version::FLOOR)
             || self.floor_objection().is_some()
             || (was_below && self.partitions_below_floor().any(|it| it.is_none()))
