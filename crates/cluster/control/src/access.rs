@@ -226,12 +226,4 @@ impl Access {
     pub fn is_policy_current(&self) -> bool {
         self.is_policy_current.load(Ordering::Relaxed)
     }
-
-    /// Checks the data format of a change as [`change`](Self::change) does, without proposing it.
-    ///
-    /// # Errors
-    /// [`Error::TooNew`].
-    pub fn check_format(&self, change: Change) -> Result<(), Error> {
-        self.control.check_format(&ControlCommand::Access(change))
-    }
 }

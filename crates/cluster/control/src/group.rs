@@ -14,11 +14,10 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use magpie_codec::ClusterMark;
-use magpie_partitions::Error;
 use magpie_raft::{ClusterFormat, Observer};
 use magpie_rpc::CallStreams;
 use magpie_state::control::{
-    ControlAnswer, ControlCommand, ControlState, MemberState, Service, Settings,
+    ControlAnswer, ControlState, MemberState, Service, Settings,
 };
 use magpie_state::{HistoryRule, Incarnation, NodeId, NodeIncarnation, Version};
 use magpie_task::OpaqueArc;
@@ -176,13 +175,6 @@ impl ControlGroup {
             .applied()
             .wait_for(|_| self.allows(Version::FLOOR))
             .await;
-    }
-
-    /// Fails with [`Error::TooNew`] if the cluster's data format lacks something that `command` uses.
-    pub fn check_format(&self, command: &ControlCommand) -> Result<(), Error> {
-        let mut requirements = command.requirements().into_iter();
-        let unmet = requirements.find(|it| !self.allows(it.version));
-        unmet.map_or(Ok(()), |it| Err(Error::TooNew(it)))
     }
 
     /// The cluster's data format, against which this node's Raft groups and streams check what they write.

@@ -99,17 +99,6 @@ impl PasswordHash {
         !self.0.starts_with(OURS)
     }
 
-    /// The oldest data format that can store this hash. Nodes that know only older formats cannot parse it.
-    #[must_use]
-    pub fn data_format(&self) -> u32 {
-        match self.is_foreign() {
-            true if self.0.starts_with("$pbkdf2$") => 4,
-            true => 3,
-            false if split_long_salt(&self.0).is_some() => 4,
-            false => 1,
-        }
-    }
-
     /// The argon2id hash that replaces this foreign one, for a password that was just verified. It keeps the [mark](Self::mark), unless the
     /// mark would help to guess the password.
     ///
@@ -303,21 +292,8 @@ mod tests {
         let hash = PasswordHash::try_from(text.clone()).unwrap();
         let memory = &mut HashMemory::default();
         assert!(hash.verify(b"secret", memory) && !hash.verify(b"wrong", memory));
-        assert_eq!(hash.data_format(), 4);
         let costly = PasswordHash::try_from(text.replace("m=64", "m=4194304"));
         assert_eq!(costly, Err(PasswordError::TooCostly));
-    }
-
-    #[test]
-    fn each_kind_of_hash_names_its_data_format() {
-        let digest = "HL6mt3fC7W5xZLvj99zKQe8Rya1dllQoORGFJE+yY40=";
-        for (text, format) in [
-            (NOBODY.to_owned(), 1),
-            (format!("$sha256$suffix$c2FsdA==${digest}"), 3),
-            (format!("$pbkdf2$sha256$4096$c2FsdA==${digest}"), 4),
-        ] {
-            assert_eq!(PasswordHash::try_from(text).unwrap().data_format(), format);
-        }
     }
 
     #[test]

@@ -78,8 +78,7 @@ impl From<Error> for ApiError {
     fn from(error: Error) -> Self {
         match error {
             Error::Refused(why) => Self::new(StatusCode::CONFLICT, why),
-            Error::TooNew(unmet) => Self::new(StatusCode::CONFLICT, unmet.to_string())
-                .field_if_known(unmet.field.map(str::to_owned)),
+            Error::TooNew(unmet) => Self::new(StatusCode::CONFLICT, unmet.to_string()),
             error => Self::unavailable(&error),
         }
     }

@@ -39,8 +39,8 @@ def table(head: list[str], rows: Iterable[list[str]], left_columns: int = 1) -> 
 
 
 def blocks(brokers: list[Broker], results: Results, method: str) -> dict[str, str]:
-    def compared(title: str, rows: list[Scenario], cell: Callable[[Figures], str], with_command: bool = True) -> str:
-        names = [it.name for it in brokers if any((row, it.name) in results for row in rows)]
+    def compared(title: str, rows: list[Scenario], cell: Callable[[Figures], str], with_command: bool = True, without: str = "") -> str:
+        names = [it.name for it in brokers if it.name != without and any((row, it.name) in results for row in rows)]
 
         def cells(row: Scenario) -> list[str]:
             found = (results.get((row, name), {}) for name in names)
@@ -83,7 +83,7 @@ def blocks(brokers: list[Broker], results: Results, method: str) -> dict[str, st
         "arrivals": compared("One node", scenarios.ARRIVALS, cpu_and_rate),
         "held": compared("Memory", [scenarios.HELD], lambda it: f"{number(it['kib'])} KiB"),
         "offline": compared("Messages per second", scenarios.OFFLINE, lambda it: f"{number(it['queued'])} queued, {number(it['delivered'])} delivered"),
-        "summary": compared("Load", summary, lambda it: f"{number(it['cpu'])} µs", False),
+        "summary": compared("Load", summary, lambda it: f"{number(it['cpu'])} µs", False, without="NATS"),
         "connection": f"An idle connection without TLS takes {number(connection_kib)} KiB, so 1 GiB holds {number(2**20 / connection_kib)}.",
         "capacity": table(
             ["At saturation", "Deliveries per second and core, all nodes together"],

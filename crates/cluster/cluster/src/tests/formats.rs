@@ -50,7 +50,7 @@ async fn control_commands_that_are_too_new_are_refused() {
         panic!("the command was not refused");
     };
     let why = "lifting a revocation needs data format 9: run `magpie ctl upgrade` once all nodes have this release";
-    assert_eq!((&*unmet.to_string(), unmet.field), (why, None));
+    assert_eq!(unmet.to_string(), why);
     // The leader may only lag behind the node that has forwarded it, so it gives no answer, and that node retries.
     assert!(control.propose_here(new.encode()).await.answer.is_empty());
     let groups = &nodes[0].cluster.partitions.groups;

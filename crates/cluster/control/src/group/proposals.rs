@@ -24,7 +24,9 @@ impl ControlGroup {
     /// [`Error::Unknown`] if the leader did not respond, [`Error::Stopping`].
     pub async fn propose(&self, command: ControlCommand) -> Result<(u64, ControlAnswer), Error> {
         // The leader checks too. One that refuses after this check only lags, so that is retried.
-        self.check_format(&command)?;
+        if let Some(unmet) = command.requirement().filter(|it| !self.allows(it.version)) {
+            return Err(Error::TooNew(unmet));
+        }
         let deadline = self.node.config.publish_deadline;
         let was_sent = AtomicBool::new(false);
         let attempts = async {

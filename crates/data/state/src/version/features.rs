@@ -22,24 +22,16 @@ impl Version {
 
 /// Release 0.2.0: data format 3.
 impl Version {
-    /// Several ACL rules are added atomically.
-    pub const ACL_RULE_LISTS: Self = Self(3);
     /// Share groups can deliver in order.
     pub const ORDERED_SHARES: Self = Self(3);
-    /// An imported password hash can be replaced by a native one.
-    pub const REHASH: Self = Self(3);
     /// Replicas compute digests of their state for comparison.
     pub const REPLICA_COMPARISON: Self = Self(3);
     /// The server changes the subscriptions of offline sessions.
     pub const SERVER_SUBSCRIPTIONS: Self = Self(3);
-    /// A user can have individual limits.
-    pub const USER_LIMITS: Self = Self(3);
 }
 
 /// Release 0.3.0: data format 4.
 impl Version {
-    /// The control group stores API keys.
-    pub const API_KEYS: Self = Self(4);
     /// The control group records when the last backup began.
     pub const BACKUP_TIME: Self = Self(4);
     /// A persistent session records one copy of a message per Subscription Identifier.
@@ -90,12 +82,6 @@ impl Version {
 
 /// Release 0.4.0: data format 5.
 impl Version {
-    /// An ACL rule can apply to a prefix of user names or client ids.
-    pub const ACL_PREFIXES: Self = Self(5);
-    /// API keys can have the scope `backup`.
-    pub const BACKUP_SCOPE: Self = Self(5);
-    /// Sinks can be bridges, and have client certificates, content types and compression.
-    pub const BRIDGES: Self = Self(5);
     /// Members have read markers, receipts and chat lists.
     pub const CHATS: Self = Self(5);
     /// An attach names the connection that it expects to replace.
@@ -146,8 +132,6 @@ impl Version {
     pub const ERASURE_RECORD_OVERFLOW: Self = Self(6);
     /// A series of history files has a directory.
     pub const HISTORY_DIRECTORIES: Self = Self(6);
-    /// Chats have the requests `since`, `watch` and `typing`.
-    pub const LIVE_CHATS: Self = Self(6);
     /// A directory lists the partitions that have a chat's members or a user's sessions.
     pub const MEMBERSHIP_DIRECTORY: Self = Self(6);
     /// A user's memberships are stored in pages, which digests select by user.
@@ -158,8 +142,6 @@ impl Version {
     pub const RETRY_EXPIRY: Self = Self(6);
     /// Deletes and erasures reach a scheduled message, before and after it is published.
     pub const SCHEDULED_DELETES: Self = Self(6);
-    /// A sink can have a rate limit.
-    pub const SINK_RATE: Self = Self(6);
 }
 
 /// Release 0.6.0: data format 7.
@@ -174,10 +156,6 @@ impl Version {
     pub const CLEAN_TAKEOVERS: Self = Self(7);
     /// A user can clear a chat.
     pub const CLEARED_CHATS: Self = Self(7);
-    /// ACL rules and API keys can be replaced, and a user records that `ctl apply` created it.
-    pub const CONFIGURATION: Self = Self(7);
-    /// A replica lists all its memberships, and selects history by sender.
-    pub const DUMPS: Self = Self(7);
     /// The record of erasures keeps the deletes of heavy users apart.
     pub const ERASURE_OWNERS: Self = Self(7);
     /// History keeps an erased delete or edit without its sender and text.
@@ -190,40 +168,24 @@ impl Version {
     pub const LINEAGE: Self = Self(7);
     /// Checkpoints write memberships to files, which the erasure of a topic clears everywhere.
     pub const MEMBERSHIP_FILES: Self = Self(7);
-    /// A node that is slow or drained can be taken out of service.
-    pub const SERVICE_STATES: Self = Self(7);
-    /// The control group holds the cluster-wide settings.
-    pub const SHARED_SETTINGS: Self = Self(7);
-    /// A sink can pause only for the rejected messages of several senders.
-    pub const SINK_PAUSE_SENDERS: Self = Self(7);
     /// A will records the source of its permission, which is checked again when the will is due.
     pub const WILL_PERMITS: Self = Self(7);
 }
 
 /// Release 0.7.0: data format 8.
 impl Version {
-    /// A node that keeps crashing is set aside, and stays so when it restarts.
-    pub const CRASH_LOOPS: Self = Self(8);
     /// A membership has the texts `data` and `private`, and its changes can have a condition.
     pub const MEMBERSHIP_TEXTS: Self = Self(8);
     /// Partitions publish an event for each connection that has ended.
     pub const CONNECTION_EVENTS: Self = Self(8);
-    /// The route of a share group says whether the group keeps each topic on one member.
-    pub const ORDERED_ROUTES: Self = Self(8);
-    /// A backup replaces a recorded time that is in the future.
-    pub const BACKUP_TIME_CORRECTIONS: Self = Self(8);
     /// Nodes offer a budget of memory, and partitions refuse growth beyond their share of it.
     pub const MEMORY_CEILING: Self = Self(8);
     /// A public key can be banned, and wills and scheduled messages record their client's key.
     pub const KEY_BANS: Self = Self(8);
-    /// The tokens of a user can be revoked.
-    pub const TOKEN_REVOCATIONS: Self = Self(8);
     /// A history rule can restrict the messages of clients.
     pub const HISTORY_RESTRICTIONS: Self = Self(8);
     /// A user, and so a message, can be exempt from history quotas.
     pub const HISTORY_EXEMPTIONS: Self = Self(8);
-    /// A user can exist without a password.
-    pub const PASSWORDLESS_USERS: Self = Self(8);
     /// An attach can replace the session of another user.
     pub const SESSION_REPLACEMENT: Self = Self(8);
     /// History rules and sinks can store QoS 0 messages.
