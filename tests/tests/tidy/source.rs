@@ -44,7 +44,7 @@ fn there_is_one_wall_clock() {
     fail_on(&found, "use `magpie_failpoint::wall_clock` or `wall_ms`");
 }
 
-/// Released log filters name `magpie_cluster` and its former modules, so a log's target must not be the path of its module.
+/// The manual's log filter `magpie_cluster` covers these crates, so a log's target must not be the path of its module.
 #[test]
 fn the_lower_crates_of_the_cluster_log_under_its_name() {
     let is_lower = |file: &File| file.is_in(&CLUSTER[..5]);

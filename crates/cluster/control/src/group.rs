@@ -16,9 +16,7 @@ use bytes::Bytes;
 use magpie_codec::ClusterMark;
 use magpie_raft::{ClusterFormat, Observer};
 use magpie_rpc::CallStreams;
-use magpie_state::control::{
-    ControlAnswer, ControlState, MemberState, Service, Settings,
-};
+use magpie_state::control::{ControlAnswer, ControlState, MemberState, Service, Settings};
 use magpie_state::{HistoryRule, Incarnation, NodeId, NodeIncarnation, Version};
 use magpie_task::OpaqueArc;
 use tokio::sync::watch;

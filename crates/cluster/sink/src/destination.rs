@@ -41,7 +41,7 @@ pub struct Destination {
     pub sasl: Option<Sasl>,
     /// The time limit of one attempt; 15 s by default.
     pub timeout_ms: Option<u32>,
-    /// The sink's certificate chain in PEM. It implies TLS. This and the following fields need data format 5.
+    /// The sink's certificate chain in PEM. It implies TLS.
     #[serde(skip_serializing_if = "is_default")]
     pub client_certificate: Option<String>,
     /// Its private key in PEM.
@@ -65,10 +65,10 @@ pub struct Destination {
     /// MQTT: the protocol version.
     #[serde(skip_serializing_if = "is_default")]
     pub mqtt_version: MqttVersion,
-    /// The most messages a second on each connection. It needs data format 6.
+    /// The most messages a second on each connection.
     #[serde(skip_serializing_if = "is_default")]
     pub rate: Option<NonZeroU32>,
-    /// Rejections pause the sink only if they concern this many senders. It needs data format 7.
+    /// Rejections pause the sink only if they concern this many senders.
     #[serde(skip_serializing_if = "is_default")]
     pub pause_senders: Option<NonZeroU8>,
 }

@@ -1,4 +1,4 @@
-//! API keys: named credentials for the HTTP API, each with a scope. Since data format 4.
+//! API keys: named credentials for the HTTP API, each with a scope.
 //!
 //! A key's secret is 256 random bits, so a fast hash protects it as well as a password hash would. Only that hash is stored.
 

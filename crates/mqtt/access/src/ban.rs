@@ -34,8 +34,7 @@ pub enum BanTarget {
     Address(IpAddr),
     /// Any client from this network.
     Network(Network),
-    /// Any client whose certificate has this public key, however the client authenticates. Since
-    /// data format 8.
+    /// Any client whose certificate has this public key, however the client authenticates.
     Key(KeyHash),
 }
 

@@ -27,7 +27,7 @@ pub enum Change {
         /// The SCRAM keys of the same password. With `None`, the user can no longer use SCRAM.
         scram: Option<ScramVerifier>,
     },
-    /// Replaces an imported hash with a native one, if the user still has the imported hash. Since data format 3.
+    /// Replaces an imported hash with a native one, if the user still has the imported hash.
     RenewPassword {
         /// The user name.
         name: String,
@@ -43,7 +43,7 @@ pub enum Change {
         /// Whether the user is exempt from ACL rules.
         is_superuser: bool,
     },
-    /// Sets only the limits of a user. Since data format 3.
+    /// Sets only the limits of a user.
     SetLimits {
         /// The user name.
         name: String,
@@ -60,12 +60,12 @@ pub enum Change {
         /// The rule. Its number is returned in [`Changed::Rule`].
         rule: Rule,
     },
-    /// Adds several ACL rules atomically, so that no client is checked against only some of them. Since data format 3.
+    /// Adds several ACL rules atomically, so that no client is checked against only some of them.
     AddRules {
         /// The rules. Their numbers are returned in [`Changed::Rules`], in this order.
         rules: Vec<Rule>,
     },
-    /// Adds and removes ACL rules atomically. Since data format 7.
+    /// Adds and removes ACL rules atomically.
     ReplaceRules {
         /// All rules that must exist afterwards; at least one. Those that exist keep their numbers.
         rules: Vec<Rule>,
@@ -99,22 +99,22 @@ pub enum Change {
         /// The current Unix time in milliseconds. Bans that have expired by then are removed.
         now_ms: u64,
     },
-    /// Adds an API key, and deletes those that have expired. Since data format 4.
+    /// Adds an API key, and deletes those that have expired.
     AddApiKey {
         /// The key, whose name must not be in use.
         key: ApiKey,
     },
-    /// Adds an API key, or replaces the one of its name. Since data format 7.
+    /// Adds an API key, or replaces the one of its name.
     SetApiKey {
         /// The key.
         key: ApiKey,
     },
-    /// Revokes an API key. Since data format 4.
+    /// Revokes an API key.
     RemoveApiKey {
         /// The name of the key.
         name: String,
     },
-    /// Revokes a user's tokens. An existing revocation only moves forward. Since data format 8.
+    /// Revokes a user's tokens. An existing revocation only moves forward.
     RevokeTokens {
         /// The user name in the tokens.
         user: String,
@@ -122,7 +122,7 @@ pub enum Change {
         revocation: Revocation,
     },
     /// Removes the revocations that have ended, and moves those that a wrong clock has put into the
-    /// future to the present. Since data format 8.
+    /// future to the present.
     TidyRevocations {
         /// The revision of the tables before the times were read. At any other revision, nothing
         /// changes, because a newer revocation would seem to lie in the future.

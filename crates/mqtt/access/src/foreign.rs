@@ -5,7 +5,7 @@
 //! $7$ROUNDS$SALT$HASH               Mosquitto: PBKDF2 with SHA-512
 //! $2b$COST$...                      EMQX: bcrypt
 //! $sha256$WHERE$SALT$HASH           EMQX: one round; WHERE is the salt's position, prefix or suffix
-//! $pbkdf2$sha256$ROUNDS$SALT$HASH   EMQX: PBKDF2; since data format 4
+//! $pbkdf2$sha256$ROUNDS$SALT$HASH   EMQX: PBKDF2
 //! ```
 //! The last two also exist with `sha512`. Except for bcrypt, salts and hashes are in padded base64.
 

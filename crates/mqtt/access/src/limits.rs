@@ -18,7 +18,7 @@ pub struct Limits {
     /// The number of sessions that the user may have in the whole cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user_sessions_max: Option<u32>,
-    /// Whether the quotas of history rules do not apply. Since data format 8.
+    /// Whether the quotas of history rules do not apply.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub history_exempt: bool,
 }

@@ -18,9 +18,9 @@ pub enum Key {
     Rule(RuleId),
     /// A ban, by its target.
     Ban(BanTarget),
-    /// An API key, by name. Since data format 4.
+    /// An API key, by name.
     ApiKey(String),
-    /// A revocation of tokens, by user name or its digest. Since data format 8.
+    /// A revocation of tokens, by user name or its digest.
     Revocation(String),
     /// The lowest `iat` of all tokens. Since data format 9.
     LowestIat,

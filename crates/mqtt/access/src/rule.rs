@@ -60,7 +60,7 @@ pub enum Action {
     Subscribe,
     /// Publishing and subscribing.
     All,
-    /// Reading message history. Since data format 4.
+    /// Reading message history.
     History,
 }
 
@@ -76,9 +76,9 @@ pub enum Who {
     Client(String),
     /// Clients without a user name.
     Anonymous,
-    /// The clients of all users whose name starts with this text. Since data format 5.
+    /// The clients of all users whose name starts with this text.
     UserPrefix(String),
-    /// The clients whose id starts with this text. Since data format 5.
+    /// The clients whose id starts with this text.
     ClientPrefix(String),
 }
 

@@ -18,10 +18,10 @@ pub struct User {
     /// ACL rules do not apply to this user.
     #[serde(default)]
     pub is_superuser: bool,
-    /// The limits that override the configuration for this user. Since data format 3.
+    /// The limits that override the configuration for this user.
     #[serde(default, skip_serializing_if = "Limits::are_usual")]
     pub limits: Limits,
-    /// `ctl apply` created this user, and so may prune it. Since data format 7.
+    /// `ctl apply` created this user, and so may prune it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_managed: bool,
 }

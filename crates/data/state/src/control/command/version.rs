@@ -11,7 +11,9 @@ use crate::{HistoryChange, Restrictions, SinkChange, SinkStart, Version};
 
 /// The data format that a feature needs. It is displayed as the error for a cluster that still writes an older one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{feature} needs data format {version}: run `magpie ctl upgrade` once all nodes have this release")]
+#[error(
+    "{feature} needs data format {version}: run `magpie ctl upgrade` once all nodes have this release"
+)]
 pub struct Requirement {
     /// The oldest format that has the feature.
     pub version: Version,
@@ -20,8 +22,14 @@ pub struct Requirement {
 }
 
 impl Requirement {
-    const LAST_RULE_GUARD: Self = Self { version: Version::LAST_RULE_GUARD, feature: "a guarded removal of a rule" };
-    const REVOCATION_ENDS: Self = Self { version: Version::REVOCATION_ENDS, feature: "lifting a revocation" };
+    const LAST_RULE_GUARD: Self = Self {
+        version: Version::LAST_RULE_GUARD,
+        feature: "a guarded removal of a rule",
+    };
+    const REVOCATION_ENDS: Self = Self {
+        version: Version::REVOCATION_ENDS,
+        feature: "lifting a revocation",
+    };
 }
 
 impl ControlCommand {
@@ -35,41 +43,108 @@ impl ControlCommand {
     #[must_use]
     pub fn requirement(&self) -> Option<Requirement> {
         match self {
-            Self::Form { cluster: _, settings: _, members: _, version: _ }
+            Self::Form {
+                cluster: _,
+                settings: _,
+                members: _,
+                version: _,
+            }
             | Self::PrepareRaise(_)
             | Self::CancelRaise
-            | Self::CommitRaise { raise: _, confirmed: _ }
-            | Self::Join { member: _, replaces: _, newest: _ }
-            | Self::Announce { member: _, previous: _ }
-            | Self::MarkDown { node: _, incarnation: _ }
+            | Self::CommitRaise {
+                raise: _,
+                confirmed: _,
+            }
+            | Self::Join {
+                member: _,
+                replaces: _,
+                newest: _,
+            }
+            | Self::Announce {
+                member: _,
+                previous: _,
+            }
+            | Self::MarkDown {
+                node: _,
+                incarnation: _,
+            }
             | Self::Remove { node: _ }
-            | Self::SetReplicas { partition: _, replicas: _ }
+            | Self::SetReplicas {
+                partition: _,
+                replicas: _,
+            }
             | Self::MarkFounded { partitions: _ }
             | Self::SetDirect { filters: _ }
             | Self::SetService {
                 node: _,
                 incarnation: _,
-                service: Service { revision: _, set_aside: None | Some(Slowness::Disk | Slowness::Network | Slowness::Cpu | Slowness::Crashes), is_withdrawn: _ },
+                service:
+                    Service {
+                        revision: _,
+                        set_aside:
+                            None
+                            | Some(
+                                Slowness::Disk
+                                | Slowness::Network
+                                | Slowness::Cpu
+                                | Slowness::Crashes,
+                            ),
+                        is_withdrawn: _,
+                    },
             }
             | Self::SetSharedSettings(_)
             | Self::SetZone { node: _, zone: _ }
             | Self::SetBudget { node: _, offer: _ }
             | Self::ReportMemory { uses: _ }
             | Self::UseTopicMemberships
-            | Self::RecordBackup { started_ms: _, is_correction: _ }
+            | Self::RecordBackup {
+                started_ms: _,
+                is_correction: _,
+            }
             | Self::History(
                 HistoryChange::Set {
-                    filter: _, retention_s: _, bytes_max: _, edit_within_s: _, announces_erasures: _, stores_qos0: _, user_bytes_per_day: _,
-                    restrictions: Restrictions { only_stored: _, expiry_intervals_s: _ }, now_ms: _,
+                    filter: _,
+                    retention_s: _,
+                    bytes_max: _,
+                    edit_within_s: _,
+                    announces_erasures: _,
+                    stores_qos0: _,
+                    user_bytes_per_day: _,
+                    restrictions:
+                        Restrictions {
+                            only_stored: _,
+                            expiry_intervals_s: _,
+                        },
+                    now_ms: _,
                 }
                 | HistoryChange::Remove { filter: _ },
             )
             | Self::Sinks(
-                SinkChange::Update { id: _, destination: _, bytes_max: _, stores_qos0: _ }
-                | SinkChange::Pause(_) | SinkChange::Resume(_) | SinkChange::Remove(_)
-                | SinkChange::Fail { revision: _, reason: _ } | SinkChange::Suspend { revision: _ },
+                SinkChange::Update {
+                    id: _,
+                    destination: _,
+                    bytes_max: _,
+                    stores_qos0: _,
+                }
+                | SinkChange::Pause(_)
+                | SinkChange::Resume(_)
+                | SinkChange::Remove(_)
+                | SinkChange::Fail {
+                    revision: _,
+                    reason: _,
+                }
+                | SinkChange::Suspend { revision: _ },
             ) => None,
-            Self::Routes { node: _, incarnation: _, changes } => changes.iter().find_map(|RouteChange { filter: _, members: _ }| None),
+            Self::Routes {
+                node: _,
+                incarnation: _,
+                changes,
+            } => changes.iter().find_map(
+                |RouteChange {
+                     filter: _,
+                     members: _,
+                 }| None,
+            ),
             Self::Sinks(SinkChange::Add(sink)) => match sink.start {
                 SinkStart::Now | SinkStart::History { from_ms: _ } => None,
             },
@@ -80,29 +155,78 @@ impl ControlCommand {
 
 fn of_access(change: &Change) -> Option<Requirement> {
     match change {
-        Change::SetUser { name: _, user: User { password: _, scram: _, is_superuser: _, limits, is_managed: _ }, expect: _ }
+        Change::SetUser {
+            name: _,
+            user:
+                User {
+                    password: _,
+                    scram: _,
+                    is_superuser: _,
+                    limits,
+                    is_managed: _,
+                },
+            expect: _,
+        }
         | Change::SetLimits { name: _, limits } => {
-            let Limits { publish_rate: _, publish_bytes_rate: _, max_packet_size: _, user_sessions_max: _, history_exempt: _ } = limits;
+            let Limits {
+                publish_rate: _,
+                publish_bytes_rate: _,
+                max_packet_size: _,
+                user_sessions_max: _,
+                history_exempt: _,
+            } = limits;
             None
         }
         Change::AddRule { rule } => of_rule(rule),
-        Change::AddRules { rules } | Change::ReplaceRules { rules, remove: _ } => rules.iter().find_map(of_rule),
+        Change::AddRules { rules } | Change::ReplaceRules { rules, remove: _ } => {
+            rules.iter().find_map(of_rule)
+        }
         Change::AddApiKey { key } | Change::SetApiKey { key } => match key.scope {
             Scope::Read | Scope::Publish | Scope::Backend | Scope::Admin | Scope::Backup => None,
         },
-        Change::AddBan { target, ban: _, now_ms: _ } | Change::RemoveBan { target, now_ms: _ } => match target {
-            BanTarget::Client(_) | BanTarget::User(_) | BanTarget::Address(_) | BanTarget::Network(_) | BanTarget::Key(_) => None,
+        Change::AddBan {
+            target,
+            ban: _,
+            now_ms: _,
+        }
+        | Change::RemoveBan { target, now_ms: _ } => match target {
+            BanTarget::Client(_)
+            | BanTarget::User(_)
+            | BanTarget::Address(_)
+            | BanTarget::Network(_)
+            | BanTarget::Key(_) => None,
         },
-        Change::SetPassword { name: _, password: _, scram: _ }
-        | Change::RenewPassword { name: _, was: _, password: _ }
-        | Change::SetSuperuser { name: _, is_superuser: _ }
+        Change::SetPassword {
+            name: _,
+            password: _,
+            scram: _,
+        }
+        | Change::RenewPassword {
+            name: _,
+            was: _,
+            password: _,
+        }
+        | Change::SetSuperuser {
+            name: _,
+            is_superuser: _,
+        }
         | Change::RemoveUser { name: _ }
         | Change::RemoveRule { id: _ }
         | Change::RemoveApiKey { name: _ }
-        | Change::RevokeTokens { user: _, revocation: _ }
-        | Change::TidyRevocations { revision: _, earlier_ms: _, later_ms: _ } => None,
+        | Change::RevokeTokens {
+            user: _,
+            revocation: _,
+        }
+        | Change::TidyRevocations {
+            revision: _,
+            earlier_ms: _,
+            later_ms: _,
+        } => None,
         Change::RemoveRuleUnlessLast { id: _ } => Some(Requirement::LAST_RULE_GUARD),
-        Change::EndRevocations { now_ms: _, expired_before_s: _ }
+        Change::EndRevocations {
+            now_ms: _,
+            expired_before_s: _,
+        }
         | Change::LiftRevocation { user: _ }
         | Change::LiftLowestIat
         | Change::EraseRevokedName { user: _ } => Some(Requirement::REVOCATION_ENDS),
@@ -113,7 +237,13 @@ const fn of_rule(rule: &Rule) -> Option<Requirement> {
     let Rule {
         effect: _,
         action: Action::Publish | Action::Subscribe | Action::All | Action::History,
-        who: Who::Everybody | Who::Anonymous | Who::User(_) | Who::Client(_) | Who::UserPrefix(_) | Who::ClientPrefix(_),
+        who:
+            Who::Everybody
+            | Who::Anonymous
+            | Who::User(_)
+            | Who::Client(_)
+            | Who::UserPrefix(_)
+            | Who::ClientPrefix(_),
         pattern: _,
     } = rule;
     None
