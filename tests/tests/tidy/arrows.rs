@@ -10,7 +10,8 @@ use super::tree::{FOLDERS, crate_directory, fail_on, root, sources};
 const ARROWS: &[(&str, &[&str])] = &[
     ("platform", &[]),
     ("failpoint", &[]),
-    ("audit", &["failpoint", "platform"]),
+    ("metrics", &[]),
+    ("audit", &["failpoint", "metrics", "platform"]),
     ("clock", &["failpoint"]),
     ("codec", &[]),
     ("config", &[]),
@@ -22,7 +23,9 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("access", &["codec"]),
     (
         "auth",
-        &["access", "clock", "codec", "config", "dial", "tls"],
+        &[
+            "access", "clock", "codec", "config", "dial", "metrics", "tls",
+        ],
     ),
     ("sink", &["clock", "codec", "dial", "failpoint", "tls"]),
     ("task", &["platform"]),
@@ -37,8 +40,11 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("inbox", &["codec", "failpoint", "session", "state"]),
     ("backup", &["history", "state"]),
     ("repository", &["backup", "failpoint", "platform", "state"]),
-    ("rpc", &["dial", "state", "task", "tls"]),
-    ("raft", &["failpoint", "rpc", "state", "storage", "task"]),
+    ("rpc", &["dial", "metrics", "state", "task", "tls"]),
+    (
+        "raft",
+        &["failpoint", "metrics", "rpc", "state", "storage", "task"],
+    ),
     (
         "partitions",
         &[
@@ -46,6 +52,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "codec",
             "config",
             "failpoint",
+            "metrics",
             "raft",
             "rpc",
             "state",
@@ -61,6 +68,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "codec",
             "failpoint",
             "history",
+            "metrics",
             "partitions",
             "platform",
             "raft",
@@ -78,6 +86,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "control",
             "failpoint",
             "history",
+            "metrics",
             "partitions",
             "raft",
             "rpc",
@@ -93,6 +102,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "codec",
             "control",
             "failpoint",
+            "metrics",
             "partitions",
             "raft",
             "router",
@@ -111,6 +121,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "control",
             "delivery",
             "failpoint",
+            "metrics",
             "partitions",
             "rpc",
             "state",
@@ -130,6 +141,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "dial",
             "failpoint",
             "history",
+            "metrics",
             "partitions",
             "raft",
             "rpc",
@@ -175,6 +187,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "dial",
             "failpoint",
             "inbox",
+            "metrics",
             "router",
             "session",
             "state",
@@ -194,6 +207,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "config",
             "dial",
             "failpoint",
+            "metrics",
             "platform",
             "sink",
             "state",
@@ -210,6 +224,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "broker",
             "cluster",
             "config",
+            "metrics",
             "task",
             "tls",
             "transport",
@@ -252,6 +267,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "config",
             "failpoint",
             "import",
+            "metrics",
             "node",
             "platform",
             "repository",
@@ -319,11 +335,16 @@ fn each_crate_uses_what_the_design_says() {
             ));
         }
         // Tests may use what the code uses, the kit and `platform`; those of `node` also need an MQTT client, and those of `cluster` a sink's destination.
-        // Those of `cli` read a stopped node's log.
+        // Those of `cli` read a stopped node's log, and the checks of the tree read the declarations of the metrics.
         for used in ours(&dependencies(krate, "dev-dependencies")).difference(&expected) {
             let is_client = krate == "node" && ["client", "codec"].contains(&used.as_str());
             let is_for_all = ["tests", "platform"].contains(&used.as_str());
-            let is_listed = [("cluster", "sink"), ("cli", "storage")].contains(&(krate, used));
+            let is_listed = [
+                ("cluster", "sink"),
+                ("cli", "storage"),
+                ("tests", "metrics"),
+            ]
+            .contains(&(krate, used));
             if !is_for_all && !is_client && !is_listed {
                 wrong.push(format!("the tests of {krate} must not use {used}"));
             }

@@ -1,45 +1,75 @@
-//! Alerts, dashboard and docs name only metrics that the binary has, and the reference page has all of them.
-
-mod page;
+//! Every metric is declared in `magpie-metrics` and recorded through its declaration. The reference page is generated from the declarations, and
+//! alerts, dashboard and docs name only metrics that exist.
 
 use std::collections::BTreeSet;
 use std::fs;
 
+use magpie_metrics::{Description, Kind};
+
 use super::tree::{fail_on, files, root, sources};
+
+const COMMAND: &str = "MAGPIE_WRITE_DOCS=1 cargo test -p magpie-tests --test tidy metrics";
 
 const USERS: [&str; 2] = ["deploy/monitoring/", "docs/guides/monitoring.md"];
 
 #[test]
-fn named_metrics_exist() {
-    let known: BTreeSet<String> = sources()
-        .flat_map(|file| {
-            let quoted = file
-                .code()
-                .flat_map(|(_, line)| line.split('"').skip(1).step_by(2));
-            quoted.map(str::to_owned).collect::<Vec<_>>()
-        })
+fn no_metric_bypasses_the_declarations() {
+    let found: Vec<String> = sources()
+        .flat_map(|file| file.with_any(&["counter!", "gauge!", "histogram!"]))
         .collect();
-    let page = page::text();
+    fail_on(&found, "declare the metric in `magpie-metrics`");
+}
+
+/// The compiler does not warn of an unused declaration, because it is public.
+#[test]
+fn every_metric_is_recorded() {
+    let mut used = BTreeSet::new();
+    for file in sources().filter(|file| !file.is_in(&["metrics"])) {
+        let code: String = file.code().map(|(_, line)| line).collect();
+        for rest in code.split("metrics::").skip(1) {
+            let name = words(rest).next().unwrap_or_default();
+            // An alarm takes only the name.
+            if !rest[name.len()..].starts_with(".name()") {
+                used.insert(name.to_lowercase());
+            }
+        }
+    }
+    let unused: Vec<String> = magpie_metrics::all()
+        .filter(|it| !used.contains(it.name.trim_start_matches("magpie_")))
+        .map(|it| it.name.to_owned())
+        .collect();
+    fail_on(
+        &unused,
+        "nothing records these, or their statics are not named after them",
+    );
+}
+
+#[test]
+fn names_are_unique_and_only_counters_end_in_total() {
+    let mut names = BTreeSet::new();
+    for Description { name, kind, .. } in magpie_metrics::all() {
+        assert!(names.insert(name), "{name} is declared twice");
+        assert_eq!(name.ends_with("_total"), *kind == Kind::Counter, "{name}");
+    }
+}
+
+#[test]
+fn named_metrics_exist() {
+    let is_series_of = |name: &str, metric: &Description| match name.strip_prefix(metric.name) {
+        Some("") => true,
+        Some("_bucket" | "_sum" | "_count") => metric.kind == Kind::Histogram,
+        _ => false,
+    };
     let mut watched = 0;
     let mut unknown = Vec::new();
     for file in files() {
         if !USERS.iter().any(|user| file.path.starts_with(user)) {
             continue;
         }
-        let words = file
-            .text
-            .split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        for name in words.filter(|word| {
-            ["magpie_", "process_"]
-                .iter()
-                .any(|it| word.starts_with(it))
-        }) {
+        let is_metric = |word: &&str| word.starts_with("magpie_") || word.starts_with("process_");
+        for name in words(&file.text).filter(is_metric) {
             watched += 1;
-            let histogram = ["_bucket", "_sum", "_count"]
-                .iter()
-                .find_map(|suffix| name.strip_suffix(suffix))
-                .filter(|it| page.contains(&format!("| `{it}` | histogram |")));
-            if !known.contains(histogram.unwrap_or(name)) {
+            if !magpie_metrics::all().any(|metric| is_series_of(name, metric)) {
                 unknown.push(format!("{}: {name}", file.path));
             }
         }
@@ -50,13 +80,43 @@ fn named_metrics_exist() {
 
 #[test]
 fn the_reference_page_is_current() {
-    let page = page::text();
+    let page = page();
     let path = root().join("docs/reference/metrics.md");
     if std::env::var_os("MAGPIE_WRITE_DOCS").is_some() {
         fs::write(&path, &page).expect("the page can be written");
     }
     assert!(
         fs::read_to_string(&path).unwrap_or_default() == page,
-        "run: MAGPIE_WRITE_DOCS=1 cargo test -p magpie-tests --test tidy metrics"
+        "run: {COMMAND}"
     );
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+}
+
+fn page() -> String {
+    let mut metrics = Vec::from_iter(magpie_metrics::all());
+    metrics.sort_by_key(|metric| metric.name);
+    let rows: String = metrics.into_iter().map(row).collect();
+    format!(
+        "# Metrics
+
+<!-- Generated from the declarations in crates/base/metrics: {COMMAND} -->
+
+Every node serves its metrics at `http://HOST:9883/metrics` in the Prometheus text format, without an API token. Counters start at 0 with the process, except
+`magpie_raft_committed_entries_total`. For \"a partition that this node leads\", the sum over all nodes is the value for the cluster. The label `group` is
+`control` or the number of a partition. [deploy/monitoring](../../deploy/monitoring) has alert rules and a Grafana dashboard.
+
+| Metric | Type | Labels | Meaning |
+|---|---|---|---|
+{rows}"
+    )
+}
+
+fn row(metric: &Description) -> String {
+    let mut labels = Vec::from_iter(metric.labels.iter().map(|it| format!("`{}`", it.name)));
+    labels.sort();
+    let (name, kind, help) = (metric.name, metric.kind.name(), metric.help);
+    format!("| `{name}` | {kind} | {} | {help} |\n", labels.join(", "))
 }

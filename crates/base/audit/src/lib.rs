@@ -213,7 +213,9 @@ impl Audit {
 }
 
 fn count(what: What, refusals: u64) {
-    metrics::counter!("magpie_access_refused_total", "what" => what.name()).increment(refusals);
+    magpie_metrics::ACCESS_REFUSED_TOTAL
+        .with(what.name())
+        .increment(refusals);
 }
 
 impl std::fmt::Debug for Audit {

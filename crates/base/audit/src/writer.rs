@@ -31,7 +31,7 @@ impl Message {
 
 /// Counts a dropped line.
 pub(crate) fn lost() {
-    metrics::counter!("magpie_audit_lost_total").increment(1);
+    magpie_metrics::AUDIT_LOST_TOTAL.increment(1);
 }
 
 /// The state that the handles share with the writer thread.
@@ -105,12 +105,12 @@ impl AuditFile {
     fn save_deleted(&mut self) {
         let is_rotated = self.path.exists();
         let Ok(mut file) = append_to(&self.path) else {
-            return metrics::counter!("magpie_files_unsaved_total").increment(1);
+            return magpie_metrics::FILES_UNSAVED_TOTAL.increment(1);
         };
         if !is_rotated {
             let copy = |reader| io::copy(reader, &mut file).is_ok();
             let is_saved = self.reader.as_mut().is_some_and(copy);
-            metrics::counter!("magpie_files_deleted_total").increment(1);
+            magpie_metrics::FILES_DELETED_TOTAL.increment(1);
             tracing::error!(path = %self.path.display(), is_saved, "another program has deleted the audit log");
         }
         self.continue_in(file);

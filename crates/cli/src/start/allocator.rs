@@ -66,7 +66,7 @@ impl Collector {
 
     /// Releases the unused blocks of the pool, and the free memory of the blocking threads.
     pub(super) async fn run(self) {
-        let pool_bytes = metrics::gauge!("magpie_memory_pool_bytes");
+        let pool_bytes = magpie_metrics::MEMORY_POOL_BYTES.handle();
         loop {
             // An idle node wakes at these ticks anyway, for its pings.
             let next_look = magpie_task::tick(LOOK_EVERY).deadline();

@@ -220,7 +220,7 @@ impl Archive {
             }
             has_failed = failure.is_some();
             if has_failed {
-                metrics::counter!("magpie_history_write_errors_total").increment(1);
+                magpie_metrics::HISTORY_WRITE_ERRORS_TOTAL.increment(1);
             }
             let more = async {
                 if !has_failed {

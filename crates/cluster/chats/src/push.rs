@@ -30,6 +30,7 @@ use bytes::Bytes;
 use magpie_archive::history::History;
 use magpie_codec::{Text, TopicFilter};
 use magpie_control::{Access, ControlGroup};
+use magpie_metrics::{Gauge, Metric};
 use magpie_partitions::index::PartitionIndex;
 use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_partitions::replica_task::{Partition, propose, rounds, uncancelled};
@@ -43,6 +44,8 @@ use pace::Pace;
 use recipients::Place;
 use round::{Round, Summary};
 use sent::SentEvents;
+
+const GAUGES: [&Metric<Gauge, 1>; 1] = [&magpie_metrics::PUSH_LAG_SECONDS];
 
 /// The interval between checks for a due round, and between retries.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -155,7 +158,7 @@ async fn lead(push: Arc<Push>, partition: PartitionId, group: Partition) {
         unreadable_since: None,
         interrupted: None,
         sent: None,
-        lag: LeaderGauges::new(partition, &["magpie_push_lag_seconds"]),
+        lag: LeaderGauges::new(partition, &GAUGES),
     };
     let mut next_round = rounds(LOOK_EVERY);
     loop {
@@ -371,8 +374,8 @@ impl Leader<'_> {
             }
             uncancelled(async move {
                 commit(&group, Some(cursor), &next, payloads, with_sources).await?;
-                metrics::counter!("magpie_push_events_total").increment(count);
-                metrics::counter!("magpie_push_notifications_total").increment(events.clients);
+                magpie_metrics::PUSH_EVENTS_TOTAL.increment(count);
+                magpie_metrics::PUSH_NOTIFICATIONS_TOTAL.increment(events.clients);
                 Some(())
             })
             .await?;

@@ -313,7 +313,8 @@ impl Cluster {
         }
         if self.log.space() != Space::Ok {
             // The remaining disk space is reserved for votes, membership, purges and acknowledgements.
-            metrics::counter!("magpie_publishes_refused_total", "reason" => "disk_full")
+            magpie_metrics::PUBLISHES_REFUSED_TOTAL
+                .with("disk_full")
                 .increment(u64::from(records.count()));
             done(Submitted::NoRoom);
             return Ok(());

@@ -222,7 +222,7 @@ impl Backups {
             () = self.partitions.stop.cancelled() => Err(BackupError::Unavailable("the node is stopping".to_owned())),
         };
         if let Err(error) = &result {
-            metrics::counter!("magpie_backups_failed_total").increment(1);
+            magpie_metrics::BACKUPS_FAILED_TOTAL.increment(1);
             tracing::warn!(%error, "backup failed");
         }
         result

@@ -64,7 +64,7 @@ impl OpenFiles {
                     self.fatal.trip(Fatal::Disk(error.to_string()));
                 }
                 Some(error) => {
-                    metrics::counter!("magpie_files_unsaved_total").increment(1);
+                    magpie_metrics::FILES_UNSAVED_TOTAL.increment(1);
                     tracing::error!(target: LOG, %error, "cannot save a missing file; a restart would lose it");
                     pause = RETRY_AFTER;
                 }
@@ -98,7 +98,7 @@ impl OpenFiles {
 
     fn report_found(&self, path: &Path) {
         self.is_saving.send_replace(true);
-        metrics::counter!("magpie_files_deleted_total").increment(1);
+        magpie_metrics::FILES_DELETED_TOTAL.increment(1);
         tracing::error!(target: LOG, file = %path.display(), "another program has deleted or replaced an open file; saving it");
     }
 

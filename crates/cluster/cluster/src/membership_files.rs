@@ -69,10 +69,10 @@ impl MembershipFiles {
     fn report(&self) {
         let groups = self.groups.partitions().into_iter();
         let bytes: u64 = groups.map(|(_, it)| it.shards().file_bytes()).sum();
-        metrics::gauge!("magpie_membership_file_bytes").set(bytes as f64);
+        magpie_metrics::MEMBERSHIP_FILE_BYTES.set(bytes as f64);
         let shards = self.unconverted();
         let steps = shards + usize::from(shards > 0 || self.store.has_abandoned_rows());
-        metrics::gauge!("magpie_membership_conversion_steps").set(steps as f64);
+        magpie_metrics::MEMBERSHIP_CONVERSION_STEPS.set(steps as f64);
     }
 }
 
@@ -90,7 +90,7 @@ pub(crate) async fn rewrite(group: &Partition, shard: Shard) -> io::Result<()> {
     let late = "a backup, a snapshot transfer or the disk is holding up the checkpoint";
     let rewritten = timeout(REWRITTEN_WITHIN, group.rewrite_shard(shard)).await;
     rewritten.map_err(|_| io::Error::other(late))??;
-    metrics::counter!("magpie_membership_file_rewrites_total").increment(1);
+    magpie_metrics::MEMBERSHIP_FILE_REWRITES_TOTAL.increment(1);
     Ok(())
 }
 

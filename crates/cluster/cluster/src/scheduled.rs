@@ -13,6 +13,7 @@ use magpie_chats::memberships::TopicMemberships;
 use magpie_control::{Access, ControlGroup, ControlPlane};
 use magpie_delivery::sessions::Sessions;
 use magpie_failpoint::Size;
+use magpie_metrics::{Gauge, Metric};
 use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_partitions::replica_task::{Partition, uncancelled};
 use magpie_partitions::stream::Done;
@@ -33,7 +34,10 @@ const BATCH_BYTES: usize = 256 << 10;
 /// During a hold, one look passes at most this many messages that wait for its end.
 const VISITS_MAX: Size<usize> = Size::new(8192, "sink page", 2);
 
-const GAUGES: [&str; 2] = ["magpie_delayed_messages", "magpie_delayed_bytes"];
+const GAUGES: [&Metric<Gauge, 1>; 2] = [
+    &magpie_metrics::DELAYED_MESSAGES,
+    &magpie_metrics::DELAYED_BYTES,
+];
 
 /// Says for each client whether one of its certificates is revoked, or `None` if it cannot yet.
 /// It may block.
@@ -154,7 +158,9 @@ impl Scheduler {
                 }
             }
             for (result, count) in [("published", published.len() as u64), ("denied", denied)] {
-                metrics::counter!("magpie_delayed_due_total", "result" => result).increment(count);
+                magpie_metrics::DELAYED_DUE_TOTAL
+                    .with(result)
+                    .increment(count);
             }
             this.sessions.hand_over(&published).await;
             Some(())

@@ -56,7 +56,9 @@ impl Budget {
 
     /// Counts and logs a request that was refused because the [control group is full](Self::is_control_full).
     pub fn note_refusal(&self) {
-        metrics::counter!("magpie_memory_refusals_total", "ceiling" => "control").increment(1);
+        magpie_metrics::MEMORY_REFUSALS_TOTAL
+            .with("control")
+            .increment(1);
         self.refusals.warn("the control group has used its share of memory_max, and refuses new topic filters, users and ACL rules: remove some, or raise memory_max");
     }
 
@@ -149,7 +151,7 @@ impl Budget {
             .state(|it| (it.memory(), it.memory_ceiling(average)));
         self.ceiling
             .store(ceiling.unwrap_or(u64::MAX), Ordering::Relaxed);
-        metrics::gauge!("magpie_control_memory_bytes").set(used as f64);
+        magpie_metrics::CONTROL_MEMORY_BYTES.set(used as f64);
     }
 
     /// The use of a partition, if the control group needs it to divide the budgets.

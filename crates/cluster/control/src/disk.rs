@@ -169,8 +169,8 @@ impl Disk {
                 let size = magpie_task::spawn_blocking(move || RealDisk::size_bytes(&dir)).await;
                 let known = limits.zip(size.ok().and_then(Result::ok).filter(|it| *it > 0));
                 if let Some((limits, size)) = known {
-                    metrics::gauge!("magpie_disk_size_bytes").set(size as f64);
-                    metrics::gauge!("magpie_disk_needed_bytes").set(limits.needed_bytes() as f64);
+                    magpie_metrics::DISK_SIZE_BYTES.set(size as f64);
+                    magpie_metrics::DISK_NEEDED_BYTES.set(limits.needed_bytes() as f64);
                 }
                 let shortfall = known.and_then(|(limits, size)| limits.shortfall(size));
                 let before = std::mem::replace(&mut *self.disk_shortfall.lock(), shortfall.clone());

@@ -208,7 +208,7 @@ impl Watchdog {
         if self.control.set_service(id, service).await {
             case!("a node is set aside");
             case!("a crash loop is set aside", cause == Slowness::Crashes);
-            metrics::counter!("magpie_set_aside_total").increment(1);
+            magpie_metrics::SET_ASIDE_TOTAL.increment(1);
             tracing::warn!(target: LOG, node = self.control.name_of(id.node), %cause, "a slow node is set aside");
         }
     }

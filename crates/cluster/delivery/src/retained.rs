@@ -258,5 +258,5 @@ impl Retained {
 }
 
 fn count_given_up() {
-    metrics::counter!("magpie_retained_waits_failed_total").increment(1);
+    magpie_metrics::RETAINED_WAITS_FAILED_TOTAL.increment(1);
 }

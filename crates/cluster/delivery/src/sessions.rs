@@ -291,7 +291,7 @@ impl Sessions {
         progress: Record,
     ) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            metrics::counter!("magpie_session_progress_total").increment(1);
+            magpie_metrics::SESSION_PROGRESS_TOTAL.increment(1);
             let at_ms = self.partitions.clock.now_ms();
             let is_bulk = matches!(&progress, Record::Progress { laggards, joined, .. } if laggards.len() + joined.len() >= Self::PROGRESS_SESSIONS_MAX);
             let records = [progress, Record::NodeAlive { at_ms }];

@@ -121,7 +121,7 @@ macro_rules! query {
 
 /// Counts a call to the service `Partitions` of another node.
 pub fn count_call() {
-    metrics::counter!("magpie_partition_calls_total").increment(1);
+    magpie_metrics::PARTITION_CALLS_TOTAL.increment(1);
 }
 
 impl QueryContext<'_> {

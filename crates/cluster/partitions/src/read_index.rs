@@ -52,13 +52,13 @@ impl ReadIndexes {
 
     /// Returns an index that covers everything committed before this call, or `None` if no leader with a quorum responded in time.
     pub async fn ask(&self) -> Option<u64> {
-        metrics::counter!("magpie_partition_reads_total").increment(1);
+        magpie_metrics::PARTITION_READS_TOTAL.increment(1);
         let asking = async {
             // Boxed, because many futures contain this one.
             if let Some(index) = Box::pin(self.by_round()).await {
                 return Some(index);
             }
-            metrics::counter!("magpie_partition_read_fallbacks_total").increment(1);
+            magpie_metrics::PARTITION_READ_FALLBACKS_TOTAL.increment(1);
             let (answer, answered) = oneshot::channel();
             self.questions.send(answer).await.ok()?;
             answered.await.ok()

@@ -324,7 +324,8 @@ pub fn answer_with(done: Box<dyn FnOnce(Submitted) + Send>) -> OnDone {
                         ) => "delayed",
                         _ => continue,
                     };
-                    metrics::counter!("magpie_publishes_refused_total", "reason" => reason)
+                    magpie_metrics::PUBLISHES_REFUSED_TOTAL
+                        .with(reason)
                         .increment(1);
                 }
                 Submitted::Committed(committed)

@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use magpie_state::{ClusterId, Incarnation, NodeId, Version};
-use metrics::{describe_gauge, gauge};
 use parking_lot::Mutex;
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
@@ -90,11 +89,7 @@ impl Guard {
 
     /// Replaces the secrets that this node presents and accepts, and closes the incoming connections that have presented neither.
     pub fn set_secrets(&self, first: Secret, second: Option<Secret>) {
-        describe_gauge!(
-            "magpie_cluster_secrets",
-            "Cluster secrets that this node accepts: 2 during a rotation, otherwise 1."
-        );
-        gauge!("magpie_cluster_secrets").set(if second.is_some() { 2.0 } else { 1.0 });
+        magpie_metrics::CLUSTER_SECRETS.set(if second.is_some() { 2.0 } else { 1.0 });
         let secrets = &self.inner.identity.secrets;
         secrets.store(Arc::new(Secrets { first, second }));
         self.inner.admitted.recheck(&secrets.load());

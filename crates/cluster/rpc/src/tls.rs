@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use magpie_dial::TcpStream;
 use magpie_tls::{Clock, Validity};
-use metrics::{describe_gauge, gauge};
 use parking_lot::Mutex;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
@@ -137,13 +136,8 @@ impl NodeTls {
         for warning in self.warnings() {
             warn!("{warning}");
         }
-        const METRIC: &str = "magpie_cluster_tls_certificate_expires_seconds";
-        describe_gauge!(
-            METRIC,
-            "Expiry time of the inter-node TLS certificate, in seconds since the Unix epoch."
-        );
         let ends_s = self.configs.load().validity.ends_s();
-        gauge!(METRIC).set(ends_s as f64);
+        magpie_metrics::CLUSTER_TLS_CERTIFICATE_EXPIRES_SECONDS.set(ends_s as f64);
     }
 
     /// Logs a failed handshake with `address`, subject to a rate limit.

@@ -161,7 +161,7 @@ impl Hook {
                 decision
             }
             Err(failure) => {
-                metrics::counter!("magpie_auth_http_errors_total").increment(1);
+                magpie_metrics::AUTH_HTTP_ERRORS_TOTAL.increment(1);
                 Decision::Refuse(self.refusal(request, &failure, was_down))
             }
         }

@@ -20,8 +20,6 @@ pub(crate) struct Passwords {
     spare: Mutex<Weak<Mutex<HashMemory>>>,
 }
 
-const CHECKS: &str = "magpie_auth_password_checks_total";
-
 impl Passwords {
     pub(crate) fn new(config: &AuthConfig) -> Self {
         Self {
@@ -58,7 +56,9 @@ impl Passwords {
             if is_cached(&cache, id, &password) {
                 return true;
             }
-            metrics::counter!(CHECKS, "by" => "hash").increment(1);
+            magpie_metrics::AUTH_PASSWORD_CHECKS_TOTAL
+                .with("hash")
+                .increment(1);
             let mut memory = std::mem::take(&mut *spare.lock());
             let is_right = match hash {
                 Some(hash) => hash.verify(&password, &mut memory),
@@ -96,7 +96,9 @@ impl Passwords {
 fn is_cached(cache: &PasswordCache, id: Option<Id>, password: &[u8]) -> bool {
     let is_cached = id.is_some_and(|id| cache.accepts(id, password, Instant::now()));
     if is_cached {
-        metrics::counter!(CHECKS, "by" => "cache").increment(1);
+        magpie_metrics::AUTH_PASSWORD_CHECKS_TOTAL
+            .with("cache")
+            .increment(1);
     }
     is_cached
 }

@@ -14,7 +14,6 @@ use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use futures::StreamExt as _;
-use metrics::{counter, gauge};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -70,11 +69,11 @@ impl Connections {
         if self.slots.available_permits() == 0
             && let Some((_, longest_idle)) = self.idle.lock().pop_first()
         {
-            counter!("magpie_http_refused_total").increment(1);
+            magpie_metrics::HTTP_REFUSED_TOTAL.increment(1);
             longest_idle.cancel();
         }
         let slot = Arc::clone(&self.slots).acquire_owned().await;
-        gauge!("magpie_http_connections").increment(1);
+        magpie_metrics::HTTP_CONNECTIONS.handle().increment(1);
         let connection = Arc::new(Connection {
             all: Arc::clone(self),
             displaced: CancellationToken::new(),
@@ -104,7 +103,7 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         self.leave_idle();
-        gauge!("magpie_http_connections").decrement(1);
+        magpie_metrics::HTTP_CONNECTIONS.handle().decrement(1);
     }
 }
 
@@ -120,7 +119,7 @@ pub(crate) async fn protect(request: Request, next: Next) -> Response {
         return next.run(request).await;
     };
     let Ok(permit) = Arc::clone(&connection.all.requests).try_acquire_owned() else {
-        counter!("magpie_http_refused_total").increment(1);
+        magpie_metrics::HTTP_REFUSED_TOTAL.increment(1);
         let why = "too many concurrent requests: try again, or raise http.max_connections";
         return ApiError::new(StatusCode::SERVICE_UNAVAILABLE, why).into_response();
     };

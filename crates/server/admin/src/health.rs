@@ -64,7 +64,7 @@ pub(crate) async fn metrics(
     }
     if let Ok(cluster) = state.cluster() {
         let is_exposed = crate::protection::has_exposed_groups(&state, cluster);
-        metrics::gauge!("magpie_groups_exposed").set(f64::from(is_exposed));
+        magpie_metrics::GROUPS_EXPOSED.set(f64::from(is_exposed));
     }
     let latencies = state.node().map(Node::latencies).unwrap_or_default();
     let text = state

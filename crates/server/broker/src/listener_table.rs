@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use magpie_access::Policy;
 use magpie_auth::{AnonymousAccess, Authenticator, Kinds};
 use magpie_cluster::Clock;
+use magpie_metrics::{Counter, Gauge};
 use magpie_transport::{Endpoint, Listening, Peer, TicketKeys, Tls, Transport};
-use metrics::{Counter, Gauge, counter, gauge};
 
 /// A listener's settings, after those of the top level have been applied.
 pub(crate) struct ListenerPolicy {
@@ -70,9 +70,9 @@ impl Listeners {
                 auth: policy.auth,
                 connections: AtomicUsize::new(0),
                 connections_max: policy.connections_max,
-                open: gauge!("magpie_listener_connections", "listener" => name()),
-                connects: counter!("magpie_listener_connects_total", "listener" => name()),
-                refused: counter!("magpie_listener_refusals_total", "listener" => name()),
+                open: magpie_metrics::LISTENER_CONNECTIONS.with(name()),
+                connects: magpie_metrics::LISTENER_CONNECTS_TOTAL.with(name()),
+                refused: magpie_metrics::LISTENER_REFUSALS_TOTAL.with(name()),
                 endpoint: policy.endpoint,
             })
         };

@@ -1,10 +1,10 @@
-//! The metrics of this crate. Hot paths count locally and report once per burst.
+//! The handles of this crate's busiest metrics. Hot paths count locally and report once per burst.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use magpie_codec::{QoS, ReasonCode};
+use magpie_codec::QoS;
+use magpie_metrics::{self as metrics, Counter, Gauge, Metric};
 use magpie_session::{CloseCause, Eviction};
-use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 
 use crate::latency::Histogram;
 
@@ -87,64 +87,13 @@ pub(crate) struct Tally {
     bytes: [u64; 3],
 }
 
-/// Every value of [`cause_name`]. Their counters are registered at startup, because an alert on an increase misses a series that begins with its
-/// first event.
-const CAUSES: [&str; 19] = [
-    "client",
-    "lost",
-    "connect_timeout",
-    "keep_alive_timeout",
-    "refused",
-    "violation",
-    "unanswered",
-    "publish_refused",
-    "taken_over",
-    "shutting_down",
-    "kicked",
-    "mailbox_full",
-    "banned",
-    "not_authorized",
-    "certificate_revoked",
-    "token_revoked",
-    "rate_too_high",
-    "memory",
-    "evicted",
-];
-
-/// The common CONNACK refusals, registered at startup for the same reason. Any other code appears with its first event.
-const REFUSALS: [ReasonCode; 11] = [
-    ReasonCode::ProtocolError,
-    ReasonCode::UnsupportedProtocolVersion,
-    ReasonCode::ClientIdentifierNotValid,
-    ReasonCode::BadUserNameOrPassword,
-    ReasonCode::NotAuthorized,
-    ReasonCode::ServerUnavailable,
-    ReasonCode::ServerBusy,
-    ReasonCode::Banned,
-    ReasonCode::BadAuthenticationMethod,
-    ReasonCode::TopicNameInvalid,
-    ReasonCode::QuotaExceeded,
-];
-
 impl Metrics {
     /// Registers with the process's recorder, which must be installed before.
     pub(crate) fn register() -> Self {
-        describe();
-        for cause in CAUSES {
-            count_closed(cause, 0);
-        }
-        for reason in REFUSALS {
-            count_refused(reason, 0);
-        }
-        for via in ["http", "mqtt"] {
-            for outcome in ["ok", "rate_limited", "unavailable"] {
-                count_history_request(via, outcome, 0);
-            }
-        }
-        let refused = |reason| counter!("magpie_connections_refused_total", "reason" => reason);
+        let refused = |reason| metrics::CONNECTIONS_REFUSED_TOTAL.with(reason);
         Self {
-            connections: gauge!("magpie_connections"),
-            connects: counter!("magpie_connects_total"),
+            connections: metrics::CONNECTIONS.handle(),
+            connects: metrics::CONNECTS_TOTAL.handle(),
             refused_connection_limit: refused("connection_limit"),
             refused_proxy_header: refused("proxy_header"),
             refused_half_open_limit: refused("half_open_limit"),
@@ -157,35 +106,35 @@ impl Metrics {
             refused_abandoned: refused("abandoned"),
             refused_tls: refused("tls_handshake"),
             refused_upgrade: refused("websocket_upgrade"),
-            half_open: gauge!("magpie_half_open_connections"),
-            certificate_ends: gauge!("magpie_tls_certificate_expires_seconds"),
-            tls_full: counter!("magpie_tls_handshakes_total", "kind" => "full"),
-            tls_resumed: counter!("magpie_tls_handshakes_total", "kind" => "resumed"),
-            tls_reloads: counter!("magpie_tls_reloads_total", "outcome" => "loaded"),
-            failed_tls_reloads: counter!("magpie_tls_reloads_total", "outcome" => "failed"),
-            accept_errors: counter!("magpie_accept_errors_total"),
-            replayed: counter!("magpie_replay_messages_total"),
-            replay_reads: gauge!("magpie_replay_reads"),
-            replay_gaps: counter!("magpie_replay_gaps_total"),
-            slow_closes: counter!("magpie_slow_closes_total"),
+            half_open: metrics::HALF_OPEN_CONNECTIONS.handle(),
+            certificate_ends: metrics::TLS_CERTIFICATE_EXPIRES_SECONDS.handle(),
+            tls_full: metrics::TLS_HANDSHAKES_TOTAL.with("full"),
+            tls_resumed: metrics::TLS_HANDSHAKES_TOTAL.with("resumed"),
+            tls_reloads: metrics::TLS_RELOADS_TOTAL.with("loaded"),
+            failed_tls_reloads: metrics::TLS_RELOADS_TOTAL.with("failed"),
+            accept_errors: metrics::ACCEPT_ERRORS_TOTAL.handle(),
+            replayed: metrics::REPLAY_MESSAGES_TOTAL.handle(),
+            replay_reads: metrics::REPLAY_READS.handle(),
+            replay_gaps: metrics::REPLAY_GAPS_TOTAL.handle(),
+            slow_closes: metrics::SLOW_CLOSES_TOTAL.handle(),
             received: PerQoS::register(
-                "magpie_messages_received_total",
-                "magpie_messages_received_bytes_total",
+                &metrics::MESSAGES_RECEIVED_TOTAL,
+                &metrics::MESSAGES_RECEIVED_BYTES_TOTAL,
             ),
             sent: PerQoS::register(
-                "magpie_messages_sent_total",
-                "magpie_messages_sent_bytes_total",
+                &metrics::MESSAGES_SENT_TOTAL,
+                &metrics::MESSAGES_SENT_BYTES_TOTAL,
             ),
             dropped: Dropped::register(),
-            publishes_denied: counter!("magpie_publishes_denied_total"),
-            rate_exceeded: counter!("magpie_publish_rate_exceeded_total"),
-            mailbox_overflows: counter!("magpie_mailbox_overflows_total"),
-            retain_ignored: counter!("magpie_retain_ignored_total"),
-            subscriptions: gauge!("magpie_subscriptions"),
-            filters: gauge!("magpie_subscribed_filters"),
-            mailbox_messages: gauge!("magpie_mailbox_messages"),
-            mailbox_bytes: gauge!("magpie_mailbox_bytes"),
-            stalled_members: gauge!("magpie_share_stalled_members"),
+            publishes_denied: metrics::PUBLISHES_DENIED_TOTAL.handle(),
+            rate_exceeded: metrics::PUBLISH_RATE_EXCEEDED_TOTAL.handle(),
+            mailbox_overflows: metrics::MAILBOX_OVERFLOWS_TOTAL.handle(),
+            retain_ignored: metrics::RETAIN_IGNORED_TOTAL.handle(),
+            subscriptions: metrics::SUBSCRIPTIONS.handle(),
+            filters: metrics::SUBSCRIBED_FILTERS.handle(),
+            mailbox_messages: metrics::MAILBOX_MESSAGES.handle(),
+            mailbox_bytes: metrics::MAILBOX_BYTES.handle(),
+            stalled_members: metrics::SHARE_STALLED_MEMBERS.handle(),
             publish_duration: Histogram::new(),
             connect_duration: Histogram::new(),
         }
@@ -193,19 +142,26 @@ impl Metrics {
 
     /// Counts the end of a connection.
     pub(crate) fn closed(&self, cause: CloseCause) {
-        count_closed(cause_name(cause), 1);
+        let (closed, name) = (&metrics::CONNECTIONS_CLOSED_TOTAL, cause_name(cause));
+        debug_assert!(
+            closed.description.labels[0].initial.contains(&name),
+            "the metric does not list {name}"
+        );
+        closed.with(name).increment(1);
         if let CloseCause::Refused(reason) = cause {
-            count_refused(reason, 1);
+            metrics::CONNECTS_REFUSED_TOTAL
+                .with(format!("{reason:?}"))
+                .increment(1);
         }
     }
 }
 
 impl PerQoS {
-    fn register(messages: &'static str, bytes: &'static str) -> Self {
+    fn register(messages: &Metric<Counter, 1>, bytes: &Metric<Counter, 1>) -> Self {
         let qos = ["0", "1", "2"];
         Self {
-            messages: qos.map(|qos| counter!(messages, "qos" => qos)),
-            bytes: qos.map(|qos| counter!(bytes, "qos" => qos)),
+            messages: qos.map(|qos| messages.with(qos)),
+            bytes: qos.map(|qos| bytes.with(qos)),
             messages_total: AtomicU64::new(0),
             bytes_total: AtomicU64::new(0),
         }
@@ -232,7 +188,7 @@ impl PerQoS {
 
 impl Dropped {
     fn register() -> Self {
-        let dropped = |reason| counter!("magpie_messages_dropped_total", "reason" => reason);
+        let dropped = |reason| metrics::MESSAGES_DROPPED_TOTAL.with(reason, "");
         Self {
             mailbox_full: dropped("mailbox_full"),
             memory: dropped("memory"),
@@ -287,15 +243,6 @@ impl std::fmt::Debug for Metrics {
     }
 }
 
-fn count_closed(cause: &'static str, connections: u64) {
-    debug_assert!(CAUSES.contains(&cause), "{cause} is missing from CAUSES");
-    counter!("magpie_connections_closed_total", "cause" => cause).increment(connections);
-}
-
-fn count_refused(reason: ReasonCode, clients: u64) {
-    counter!("magpie_connects_refused_total", "reason" => format!("{reason:?}")).increment(clients);
-}
-
 pub(crate) fn cause_name(cause: CloseCause) -> &'static str {
     match cause {
         CloseCause::ByClient(_) => "client",
@@ -318,185 +265,4 @@ pub(crate) fn cause_name(cause: CloseCause) -> &'static str {
         CloseCause::Evicted(Eviction::MemoryShort) => "memory",
         CloseCause::Evicted(_) => "evicted",
     }
-}
-
-pub(crate) fn count_history_request(via: &'static str, outcome: &'static str, count: u64) {
-    counter!("magpie_history_requests_total", "via" => via, "outcome" => outcome).increment(count);
-}
-
-fn describe() {
-    describe_counter!(
-        "magpie_history_requests_total",
-        "Requests for message history over HTTP or MQTT, by outcome: ok or the error code."
-    );
-    describe_gauge!(
-        "magpie_history_reads",
-        "Reads for pages and lists of history that are running or waiting; history.concurrent_reads run at a time for each node that serves them."
-    );
-    describe_counter!(
-        "magpie_replay_messages_total",
-        "Messages read from history for $from/ subscriptions."
-    );
-    describe_counter!(
-        "magpie_replay_gaps_total",
-        "Pages of replays before which messages may be missing, because history no longer has them or the permission was lost."
-    );
-    describe_gauge!(
-        "magpie_replay_reads",
-        "Connections whose replays are reading history or waiting to; history.concurrent_replay_reads read at a time."
-    );
-    describe_gauge!("magpie_connections", "Open client connections.");
-    describe_counter!("magpie_connects_total", "Accepted network connections.");
-    describe_counter!(
-        "magpie_connections_refused_total",
-        "Network connections closed before CONNECT, by reason."
-    );
-    describe_gauge!(
-        "magpie_half_open_connections",
-        "Open connections that have not sent CONNECT."
-    );
-    describe_gauge!(
-        "magpie_tls_certificate_expires_seconds",
-        "Expiry time of the certificate in the top-level tls_cert, in Unix seconds."
-    );
-    describe_gauge!(
-        "magpie_listener_connections",
-        "Open client connections of a listener."
-    );
-    describe_counter!(
-        "magpie_listener_connects_total",
-        "Network connections to a listener, including those that it refused."
-    );
-    describe_counter!(
-        "magpie_listener_refusals_total",
-        "Network connections to a listener that ended before MQTT began, because of a limit, a ban or an incomplete handshake."
-    );
-    describe_gauge!(
-        "magpie_listener_certificate_expires_seconds",
-        "Expiry time of a named listener's own TLS certificate, in Unix seconds."
-    );
-    describe_gauge!(
-        "magpie_listener_crl_next_update_seconds",
-        "When the first revocation list of a listener becomes outdated, in Unix seconds; 0 if none announces an update."
-    );
-    describe_counter!(
-        "magpie_tls_handshakes_total",
-        "Completed TLS handshakes of MQTT clients, by kind: full or resumed."
-    );
-    describe_counter!(
-        "magpie_tls_reloads_total",
-        "Reloads of the listeners' certificates, client CAs and revocation lists, by outcome."
-    );
-    describe_counter!(
-        "magpie_connections_closed_total",
-        "Closed client connections, by cause."
-    );
-    describe_counter!(
-        "magpie_accept_errors_total",
-        "Failed accepts, for instance for lack of file descriptors."
-    );
-    describe_counter!(
-        "magpie_slow_closes_total",
-        "Closed connections whose last packets could not be written in time."
-    );
-    describe_counter!(
-        "magpie_messages_received_total",
-        "PUBLISH packets from clients, by QoS."
-    );
-    describe_counter!(
-        "magpie_messages_received_bytes_total",
-        "Payload bytes from clients, by QoS."
-    );
-    describe_counter!(
-        "magpie_messages_sent_total",
-        "PUBLISH packets to clients, by QoS."
-    );
-    describe_counter!(
-        "magpie_messages_sent_bytes_total",
-        "Payload bytes to clients, by QoS."
-    );
-    describe_counter!(
-        "magpie_messages_dropped_total",
-        "Messages dropped instead of delivered to a subscriber, by reason."
-    );
-    describe_counter!(
-        "magpie_publishes_denied_total",
-        "PUBLISH packets denied by the ACL, or by the restrictions of a history rule."
-    );
-    describe_counter!(
-        "magpie_publishes_dropped_total",
-        "Messages of MQTT 3.1 and 3.1.1 clients that exceeded a limit and were dropped, by reason: at QoS 0, on a forbidden topic, or because session.mqtt3_over_limit is drop."
-    );
-    describe_counter!(
-        "magpie_over_limit_resends_total",
-        "Messages over a limit that an MQTT 3.1 or 3.1.1 client sent again after this node had disconnected it for one to the same topic."
-    );
-    describe_counter!(
-        "magpie_publish_rate_exceeded_total",
-        "Times that a client exceeded its publish rate limit and was throttled or disconnected."
-    );
-    describe_counter!(
-        "magpie_chat_marks_throttled_total",
-        "Markers and mutes after which reading from their client paused, because of history.requests_per_second or history.pending_requests."
-    );
-    describe_counter!(
-        "magpie_chat_list_resets_total",
-        "Chat lists with since that were answered with reset, because the cluster was restored in between."
-    );
-    describe_gauge!(
-        "magpie_chats_watched",
-        "Chats that clients of this node watch."
-    );
-    describe_counter!(
-        "magpie_chat_watches_ended_total",
-        "Watches that ended with stale: they missed notices, or lost their permission."
-    );
-    describe_counter!(
-        "magpie_erasure_notices_total",
-        "Notices of erasures that this node has published."
-    );
-    describe_counter!(
-        "magpie_chat_rows_read_total",
-        "Chats that this node has read for chat lists and for POST /unread, including those that got no row."
-    );
-    describe_counter!(
-        "magpie_chat_searches_stopped_total",
-        "Rows of chat lists that were incomplete, because too many quiet messages follow the newest one."
-    );
-    describe_counter!(
-        "magpie_subscription_table_writes_total",
-        "Writes to this node's table of subscriptions. Each briefly delays the lookups of subscribers."
-    );
-    describe_counter!(
-        "magpie_mailbox_overflows_total",
-        "Connections closed because their mailbox overflowed with QoS 1 or 2 messages."
-    );
-    describe_counter!(
-        "magpie_retained_replaced_total",
-        "Retained QoS 0 messages replaced by a newer one on their topic before they were stored."
-    );
-    describe_counter!(
-        "magpie_retain_ignored_total",
-        "RETAIN flags of MQTT 3.1 and 3.1.1 clients that were ignored."
-    );
-    describe_gauge!(
-        "magpie_subscriptions",
-        "Subscriptions of connected clients."
-    );
-    describe_gauge!(
-        "magpie_subscribed_filters",
-        "Distinct topic filters that connected clients subscribe to."
-    );
-    describe_gauge!(
-        "magpie_mailbox_messages",
-        "Messages queued in memory for connected clients."
-    );
-    describe_gauge!(
-        "magpie_share_stalled_members",
-        "Connected members of shared subscriptions that have messages and have acknowledged none for 30 s."
-    );
-    describe_gauge!(
-        "magpie_mailbox_bytes",
-        "Memory of the messages queued for connected clients: topic, payload and properties, plus about 300 bytes each."
-    );
 }

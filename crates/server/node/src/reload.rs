@@ -13,7 +13,6 @@ use magpie_admin::api::reload::{FileProblem, ReloadRequest, Reloaded};
 use magpie_audit::Audit;
 use magpie_config::Problem;
 use magpie_transport::Https;
-use metrics::{counter, describe_counter, describe_gauge, gauge};
 use tokio::sync::mpsc;
 use tracing::{error, warn};
 
@@ -43,20 +42,13 @@ struct Entry {
 impl Reloader {
     /// Notes the present content of the watched files. Call it before the cluster and the broker read them, so that no change is missed.
     pub(crate) async fn new(config: &NodeConfig, audit: &Audit, https: Option<&Https>) -> Self {
-        describe_gauge!(
-            "magpie_reload_failed",
-            "1 while the last reload of the certificate, key or secret of this setting has failed, so that its previous value is still in use."
-        );
-        describe_counter!(
-            "magpie_reloads_total",
-            "Reloads of certificates, keys and secrets, on request or because a file has changed."
-        );
         let mut entries = Vec::new();
         for part in Part::all(config, audit, https) {
             for setting in &part.settings {
-                gauge!("magpie_reload_failed", "setting" => setting.clone()).set(0);
+                magpie_metrics::RELOAD_FAILED.with(setting.clone()).set(0);
                 for outcome in ["loaded", "failed"] {
-                    counter!("magpie_reloads_total", "setting" => setting.clone(), "outcome" => outcome)
+                    magpie_metrics::RELOADS_TOTAL
+                        .with(setting.clone(), outcome)
                         .increment(0);
                 }
             }
@@ -179,13 +171,16 @@ impl Entry {
         };
         for setting in &self.part.settings {
             let has_failed = problems.iter().any(|it| it.key == *setting);
-            gauge!("magpie_reload_failed", "setting" => setting.clone()).set(u8::from(has_failed));
+            magpie_metrics::RELOAD_FAILED
+                .with(setting.clone())
+                .set(u8::from(has_failed));
             let outcome = match (has_failed, problems.is_empty()) {
                 (true, _) => "failed",
                 (false, true) => "loaded",
                 (false, false) => continue,
             };
-            counter!("magpie_reloads_total", "setting" => setting.clone(), "outcome" => outcome)
+            magpie_metrics::RELOADS_TOTAL
+                .with(setting.clone(), outcome)
                 .increment(1);
         }
     }

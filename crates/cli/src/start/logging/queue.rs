@@ -119,7 +119,7 @@ impl Shared {
 }
 
 fn count_dropped() {
-    metrics::counter!("magpie_logging_lost_total").increment(1);
+    magpie_metrics::LOGGING_LOST_TOTAL.increment(1);
 }
 
 #[cfg(test)]

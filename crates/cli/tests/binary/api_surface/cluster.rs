@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
+use magpie_metrics::Kind;
 use magpie_tests::{Cluster, Node, PATIENCE, Process, until};
 use serde_json::Value;
 
-use super::lists::{check, released, root};
+use super::lists::{check, released};
 
 /// What shows something, with an example of each.
 const SHOWN: [&str; 12] = [
@@ -37,7 +38,6 @@ fn what_a_cluster_tells_stays() {
     }
     check("http_answers", &answers);
     check("metrics", &survey.metrics());
-    survey.check_metrics_page();
     survey.ctl("kick", &["sleeper"]);
     drop(awake);
     survey.tidy_up();
@@ -180,42 +180,11 @@ impl Survey {
         self.ctl("remove", &["node3"]);
     }
 
-    /// The reference page is generated from the sources. This checks that it has every exported metric, with the right type and labels.
-    fn check_metrics_page(&self) {
-        let page = std::fs::read_to_string(root().join("docs/reference/metrics.md")).unwrap();
-        let row = |name: &str| {
-            page.lines()
-                .find(|row| row.starts_with(&format!("| `{name}` |")))
-        };
-        let text: String = (0..3)
-            .map(|number| self.node(number).http.metrics())
-            .collect();
-        let (mut exported, mut wrong) = (BTreeSet::new(), BTreeSet::new());
-        for line in text.lines() {
-            collect_metric(line, &mut exported);
-            if let Some((name, kind)) = line
-                .strip_prefix("# TYPE ")
-                .and_then(|it| it.split_once(' '))
-                && row(name).is_none_or(|row| !row.contains(&format!("` | {kind} |")))
-            {
-                wrong.insert(format!("{name} is a {kind}"));
-            }
-        }
-        for (name, label) in exported.iter().filter_map(|it| it.split_once(' ')) {
-            if label != "le" && row(name).is_none_or(|row| !row.contains(&format!("`{label}`"))) {
-                wrong.insert(format!("{name} has the label {label}"));
-            }
-        }
-        assert!(
-            wrong.is_empty(),
-            "not in docs/reference/metrics.md: {wrong:#?}"
-        );
-    }
-
-    /// Each metric, alone and with each of its labels. Some come only after a while; a counter that counted nothing yet is not told, but is in the
-    /// sources.
+    /// Each metric, alone and with each of its labels. Some come only after a while; a counter that counted nothing yet may not be exported, but it is
+    /// declared.
     fn metrics(&self) -> BTreeSet<String> {
-        let mut found = counters_in_sources();
+        let counters = magpie_metrics::all().filter(|it| it.kind == Kind::Counter);
+        let mut found = BTreeSet::from_iter(counters.map(|it| it.name.to_owned()));
         let started = Instant::now();
         loop {
             for number in 0..3 {
@@ -267,25 +236,4 @@ fn collect_metric(line: &str, found: &mut BTreeSet<String>) {
             found.insert(format!("{name} {label}"));
         }
     }
-}
-
-/// All string literals that begin with `magpie_` and end with `_total`.
-fn counters_in_sources() -> BTreeSet<String> {
-    let mut found = BTreeSet::new();
-    let mut directories = vec![root().join("crates")];
-    while let Some(directory) = directories.pop() {
-        for entry in std::fs::read_dir(directory).unwrap() {
-            let path = entry.unwrap().path();
-            if path.is_dir() {
-                directories.push(path);
-            } else if path.extension().is_some_and(|of| of == "rs") {
-                let source = std::fs::read_to_string(path).unwrap();
-                let texts = source.split('"');
-                let counters =
-                    texts.filter(|it| it.starts_with("magpie_") && it.ends_with("_total"));
-                found.extend(counters.map(str::to_owned));
-            }
-        }
-    }
-    found
 }

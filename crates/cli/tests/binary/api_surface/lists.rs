@@ -13,7 +13,7 @@ pub(super) fn released(list: &str) -> BTreeSet<String> {
 }
 
 /// The root of the clone that the test runs in, which need not be the one that it was built in.
-pub(super) fn root() -> PathBuf {
+fn root() -> PathBuf {
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo runs the tests");
     Path::new(&package).join("../..")
 }

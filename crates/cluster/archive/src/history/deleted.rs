@@ -22,7 +22,7 @@ impl HistoryTasks {
     ) -> Result<(), Error> {
         let report = |files: usize| {
             if files > 0 {
-                metrics::counter!("magpie_files_deleted_total").increment(files as u64);
+                magpie_metrics::FILES_DELETED_TOTAL.increment(files as u64);
                 tracing::error!(target: LOG, %partition, files, "another program has deleted or moved files in history/");
             }
         };

@@ -270,7 +270,7 @@ async fn take_page(archive: &Archive, page: HistoryFillPage) -> HistoryFillReply
     match archive.fill(series, page).await {
         Ok(Outcome::Later) => later("another command is restoring it"),
         Ok(outcome) => {
-            metrics::counter!("magpie_history_restored_bytes_total").increment(bytes);
+            magpie_metrics::HISTORY_RESTORED_BYTES_TOTAL.increment(bytes);
             reply(outcome, String::new())
         }
         Err(error @ magpie_history::Error::Malformed) => reply(Outcome::Refused, error.to_string()),

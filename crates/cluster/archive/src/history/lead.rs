@@ -151,7 +151,7 @@ impl HistoryTasks {
         uncancelled(async move {
             propose(&group, &PartitionCommand::History(command)).await?;
             if is_over_budget {
-                metrics::counter!("magpie_history_budget_drops_total").increment(1);
+                magpie_metrics::HISTORY_BUDGET_DROPS_TOTAL.increment(1);
             }
             Some(())
         })

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use magpie_failpoint::Size;
 use magpie_history::{Error, MergeLimits, Span};
+use magpie_metrics::{Gauge, Metric};
 use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_state::{PartitionId, Position, Version};
 use tokio::time::Instant;
@@ -26,13 +27,13 @@ const RUN_BYTES_MAX: Size<u64> = Size::new(1 << 30, "history file", 3000);
 const BACKLOG_RUN_BYTES_MAX: u64 = 4 << 20;
 
 /// Every replica reports these, unlike other gauges of a partition.
-const GAUGES: [&str; 6] = [
-    "magpie_history_awaited",
-    "magpie_history_bytes",
-    "magpie_history_files",
-    "magpie_history_holes",
-    "magpie_history_lag_entries",
-    "magpie_history_repair_stalled_seconds",
+const GAUGES: [&Metric<Gauge, 1>; 6] = [
+    &magpie_metrics::HISTORY_AWAITED,
+    &magpie_metrics::HISTORY_BYTES,
+    &magpie_metrics::HISTORY_FILES,
+    &magpie_metrics::HISTORY_HOLES,
+    &magpie_metrics::HISTORY_LAG_ENTRIES,
+    &magpie_metrics::HISTORY_REPAIR_STALLED_SECONDS,
 ];
 
 impl HistoryTasks {
@@ -74,14 +75,14 @@ impl HistoryTasks {
             }
             has_failed = failure.is_some();
             if has_failed {
-                metrics::counter!("magpie_history_write_errors_total").increment(1);
+                magpie_metrics::HISTORY_WRITE_ERRORS_TOTAL.increment(1);
             }
             stalled_since = archive
                 .has_holes()
                 .then(|| stalled_since.unwrap_or_else(Instant::now));
             let cache = archive.store.cache();
-            metrics::gauge!("magpie_history_open_files").set(cache.open_files() as f64);
-            metrics::gauge!("magpie_history_index_bytes").set(cache.index_bytes() as f64);
+            magpie_metrics::HISTORY_OPEN_FILES.set(cache.open_files() as f64);
+            magpie_metrics::HISTORY_INDEX_BYTES.set(cache.index_bytes() as f64);
         }
     }
 
@@ -126,7 +127,7 @@ impl HistoryTasks {
             while may_list && it.series.can_update_directory() {
                 let series = Arc::clone(&it.series);
                 in_turn(&self.rewrites, move || series.update_directory()).await?;
-                metrics::counter!("magpie_history_directory_updates_total").increment(1);
+                magpie_metrics::HISTORY_DIRECTORY_UPDATES_TOTAL.increment(1);
             }
         }
         Ok(())

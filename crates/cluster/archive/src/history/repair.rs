@@ -92,7 +92,7 @@ impl HistoryTasks {
             }
             let series = Arc::clone(&rule.series);
             let saved = in_turn(&self.rewrites, move || series.salvage(hole)).await?;
-            metrics::counter!("magpie_history_losses_total").increment(1);
+            magpie_metrics::HISTORY_LOSSES_TOTAL.increment(1);
             let (above, upto) = (Position(hole.above), Position(hole.upto));
             tracing::error!(target: LOG, %partition, filters = ?rule.spec.filters, %above, %upto, saved, "no replica has an intact copy of this history or sink backlog; the unreadable part is lost");
         }
@@ -162,7 +162,7 @@ impl HistoryTasks {
             }
             (request.above, request.upto, request.after) = (piece.above, piece.upto, reply.next);
             let bytes = reply.entries.len() as u64;
-            metrics::counter!("magpie_history_repaired_bytes_total").increment(bytes);
+            magpie_metrics::HISTORY_REPAIRED_BYTES_TOTAL.increment(bytes);
             let (series, is_last) = (Arc::clone(&rule.series), request.after.is_none());
             fill = blocking(move || {
                 let mut fill = fill.map_or_else(|| series.fill(piece), Ok)?;

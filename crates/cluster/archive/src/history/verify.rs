@@ -44,8 +44,7 @@ impl HistoryTasks {
                         match self.check(&it.series, check).await {
                             Ok(()) => {}
                             Err(error @ Error::Damaged { .. }) => {
-                                metrics::counter!("magpie_history_damaged_files_total")
-                                    .increment(1);
+                                magpie_metrics::HISTORY_DAMAGED_FILES_TOTAL.increment(1);
                                 tracing::warn!(target: LOG, %partition, %error, "a history file is damaged, and will be copied from another replica");
                             }
                             Err(error) => {
@@ -57,7 +56,7 @@ impl HistoryTasks {
                 }
             }
             if is_complete {
-                metrics::gauge!("magpie_history_verified_timestamp_seconds")
+                magpie_metrics::HISTORY_VERIFIED_TIMESTAMP_SECONDS
                     .set((self.partitions.clock.now_ms() / 1000) as f64);
             }
             sleep_until(began + every).await;
@@ -101,7 +100,7 @@ impl HistoryTasks {
                 return Ok(());
             }
             let (bytes, is_complete) = step?;
-            metrics::counter!("magpie_history_verified_bytes_total").increment(bytes);
+            magpie_metrics::HISTORY_VERIFIED_BYTES_TOTAL.increment(bytes);
             self.pause_after(bytes).await;
             if is_complete {
                 return Ok(());

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use magpie_metrics::{Gauge, Metric};
 use magpie_state::SinkChange;
 use magpie_state::control::ControlCommand;
 
@@ -14,14 +15,14 @@ const LOG: &str = "magpie_cluster::sinks::budget";
 
 const ROUND_EVERY: Duration = Duration::from_secs(1);
 
-const GAUGES: [&str; 7] = [
-    "magpie_sink_lag_messages",
-    "magpie_sink_lag_seconds",
-    "magpie_sink_backlog_bytes",
-    "magpie_sink_budget_bytes",
-    "magpie_sink_missed_messages",
-    "magpie_sink_paused",
-    "magpie_sink_suspended",
+const GAUGES: [&Metric<Gauge, 1>; 7] = [
+    &magpie_metrics::SINK_LAG_MESSAGES,
+    &magpie_metrics::SINK_LAG_SECONDS,
+    &magpie_metrics::SINK_BACKLOG_BYTES,
+    &magpie_metrics::SINK_BUDGET_BYTES,
+    &magpie_metrics::SINK_MISSED_MESSAGES,
+    &magpie_metrics::SINK_PAUSED,
+    &magpie_metrics::SINK_SUSPENDED,
 ];
 
 pub(super) async fn watch(handle: &Sinks) {
@@ -91,7 +92,7 @@ fn gauges_of(status: &SinkStatus) -> [u64; 7] {
 }
 
 fn set_gauges(sink: &str, values: [u64; 7]) {
-    for (name, value) in GAUGES.into_iter().zip(values) {
-        metrics::gauge!(name, "sink" => sink.to_owned()).set(value as f64);
+    for (gauge, value) in GAUGES.into_iter().zip(values) {
+        gauge.with(sink.to_owned()).set(value as f64);
     }
 }

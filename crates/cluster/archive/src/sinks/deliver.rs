@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_codec::Message;
+use magpie_metrics::{Counter, Metric};
 use magpie_partitions::replica_task::{Partition, propose};
 use magpie_sink::{Event, Failure, FailureKind, Link, Outcome};
 use magpie_state::control::ControlCommand;
@@ -99,7 +100,7 @@ impl<'a> Delivery<'a> {
             backoff: Duration::ZERO,
         };
         // Prometheus sees the first increase only if the counter was 0 before.
-        delivery.count("magpie_sink_dead_letters_total", 0);
+        delivery.count(&magpie_metrics::SINK_DEAD_LETTERS_TOTAL, 0);
         Some(delivery)
     }
 
@@ -333,7 +334,7 @@ impl<'a> Delivery<'a> {
         );
         (self.cursor, self.has_passed_messages) = (cursor, true);
         self.commit(1, letter.map(Arc::new)).await?;
-        self.count("magpie_sink_dead_letters_total", 1);
+        self.count(&magpie_metrics::SINK_DEAD_LETTERS_TOTAL, 1);
         self.batch.advance();
         self.recover();
         self.note_error(format!("message {} was rejected: {reason}", event.id));
@@ -378,7 +379,7 @@ impl<'a> Delivery<'a> {
             tracing::warn!(target: LOG, sink = self.outlet.sink.name, partition = %self.partition, reason, "a sink cannot deliver, and retries");
         }
         self.backoff = (self.backoff * 2).clamp(Backoff::Background.first(), BACKOFF_MAX);
-        self.count("magpie_sink_failures_total", 1);
+        self.count(&magpie_metrics::SINK_FAILURES_TOTAL, 1);
         self.note_error(reason);
         // The partitions fail together, and should not all retry at one moment.
         let jitter = f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX);
@@ -399,7 +400,7 @@ impl<'a> Delivery<'a> {
             revision: sink.revision,
             reason: reason.clone(),
         });
-        self.count("magpie_sink_failures_total", 1);
+        self.count(&magpie_metrics::SINK_FAILURES_TOTAL, 1);
         self.note_error(reason);
         self.commit_messages().await?;
         // If this fails, the next attempt meets the same refusal.
@@ -443,7 +444,7 @@ impl<'a> Delivery<'a> {
         )
         .await?;
         group.with_state(|state| (state.sink(id)?.cursor == self.cursor).then_some(()))?;
-        self.count("magpie_sink_delivered_total", self.delivered);
+        self.count(&magpie_metrics::SINK_DELIVERED_TOTAL, self.delivered);
         (self.committed, self.committed_at) = (self.cursor.clone(), Instant::now());
         (self.delivered, self.has_passed_messages) = (0, false);
         Some(())
@@ -468,8 +469,8 @@ impl<'a> Delivery<'a> {
         status::note(&self.archive, self.outlet.sink.id, change);
     }
 
-    fn count(&self, name: &'static str, count: u64) {
-        metrics::counter!(name, "sink" => self.outlet.sink.name.clone()).increment(count);
+    fn count(&self, counter: &Metric<Counter, 1>, count: u64) {
+        counter.with(self.outlet.sink.name.clone()).increment(count);
     }
 }
 

@@ -18,7 +18,7 @@ struct Skips {
     filters: Vec<TopicFilter>,
     stores_qos0: AtomicBool,
     count: AtomicU64,
-    metric: metrics::Counter,
+    metric: magpie_metrics::Counter,
 }
 
 impl SinkSkips {
@@ -33,7 +33,7 @@ impl SinkSkips {
                     filters: sink.topic_filters().collect(),
                     stores_qos0: AtomicBool::default(),
                     count: AtomicU64::new(0),
-                    metric: metrics::counter!("magpie_sink_skipped_total", "sink" => sink.name.clone()),
+                    metric: magpie_metrics::SINK_SKIPPED_TOTAL.with(sink.name.clone()),
                 })
             });
             skips.stores_qos0.store(sink.stores_qos0, Ordering::Relaxed);

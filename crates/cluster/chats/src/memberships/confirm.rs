@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use magpie_codec::Text;
+use magpie_metrics::{Gauge, Metric};
 use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_partitions::query::partition_id;
 use magpie_partitions::replica_task::{Partition, propose};
@@ -33,7 +34,10 @@ const USERS_MAX: usize = 2048;
 /// A request for more users only waits for the leader. Its own calls would add to an overload.
 const OWN_USERS_MAX: usize = 64;
 
-const GAUGES: [&str; 2] = ["magpie_memberships", "magpie_membership_users_unconfirmed"];
+const GAUGES: [&Metric<Gauge, 1>; 2] = [
+    &magpie_metrics::MEMBERSHIPS,
+    &magpie_metrics::MEMBERSHIP_USERS_UNCONFIRMED,
+];
 
 impl TopicMemberships {
     /// Waits until `changes`, which the log has up to `index`, are in effect everywhere.

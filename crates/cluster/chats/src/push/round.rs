@@ -357,7 +357,7 @@ impl Round {
         for user in users.filter(|it| message.sender.as_ref() != Some(*it)) {
             let user = UserDigest::of(user);
             if !mentions.contains_key(&user) && !self.admit_mention(summary) {
-                metrics::counter!("magpie_push_mentions_dropped_total").increment(1);
+                magpie_metrics::PUSH_MENTIONS_DROPPED_TOTAL.increment(1);
                 continue;
             }
             let shared = shared.get_or_insert_with(|| {

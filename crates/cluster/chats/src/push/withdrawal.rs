@@ -172,7 +172,7 @@ impl Leader<'_> {
             propose(&group, &PartitionCommand::Withdraw(Box::new(step))).await?;
             let has_moved = |it: &PartitionState| it.withdrawal_cursor() == Some(&to);
             group.with_state(has_moved).then_some(())?;
-            metrics::counter!("magpie_push_withdrawals_total").increment(count);
+            magpie_metrics::PUSH_WITHDRAWALS_TOTAL.increment(count);
             Some(())
         })
         .await

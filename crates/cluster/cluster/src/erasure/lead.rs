@@ -12,6 +12,7 @@ use magpie_delivery::queued::retention::trim;
 use magpie_delivery::queued::sweep::sweep;
 use magpie_delivery::queued::undelivered::UndeliveredQuery;
 use magpie_history::Erased;
+use magpie_metrics::{Gauge, Metric};
 use magpie_partitions::OldPass;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::leader_gauges::LeaderGauges;
@@ -35,7 +36,10 @@ const REPORTED_WITHIN: Duration = Duration::from_secs(10);
 /// The interval at which replicas are asked about a pass over old history, which may take days.
 const DEFERRED_ASK_EVERY: Duration = Duration::from_secs(5);
 
-const GAUGES: [&str; 2] = ["magpie_erasures_pending", "magpie_erasure_overdue_seconds"];
+const GAUGES: [&Metric<Gauge, 1>; 2] = [
+    &magpie_metrics::ERASURES_PENDING,
+    &magpie_metrics::ERASURE_OVERDUE_SECONDS,
+];
 
 impl Eraser {
     /// Completes the partition's erasures during one term.

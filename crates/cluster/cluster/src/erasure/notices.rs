@@ -143,7 +143,7 @@ impl Eraser {
             if !done.or(failed, failed)?.is_whole() {
                 return Err(Error::Unknown(failed));
             }
-            metrics::counter!("magpie_erasure_notices_total").increment(some.len() as u64);
+            magpie_metrics::ERASURE_NOTICES_TOTAL.increment(some.len() as u64);
         }
         Ok(())
     }

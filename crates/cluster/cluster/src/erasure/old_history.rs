@@ -42,12 +42,12 @@ impl Eraser {
                     .await
                 {
                     Ok(()) => {
-                        metrics::counter!("magpie_erasure_old_passes_total").increment(1);
+                        magpie_metrics::ERASURE_OLD_PASSES_TOTAL.increment(1);
                         tracing::debug!(%group, took_ms = began.elapsed().as_millis(), "erased messages removed from old history");
                     }
                     Err(error) => {
                         has_failed = true;
-                        metrics::counter!("magpie_erasure_scrub_failures_total").increment(1);
+                        magpie_metrics::ERASURE_SCRUB_FAILURES_TOTAL.increment(1);
                         tracing::warn!(%group, %error, "cannot remove erased messages from old history; they stay hidden, and the node retries");
                     }
                 }

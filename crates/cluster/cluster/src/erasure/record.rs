@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use magpie_metrics::{Gauge, Metric};
 use magpie_partitions::groups::Groups;
 use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_partitions::proto;
@@ -14,9 +15,9 @@ use tonic::Status;
 
 use super::Eraser;
 
-const GAUGES: [&str; 2] = [
-    "magpie_erasure_record_bytes",
-    "magpie_erasure_record_unsaved_percent",
+const GAUGES: [&Metric<Gauge, 1>; 2] = [
+    &magpie_metrics::ERASURE_RECORD_BYTES,
+    &magpie_metrics::ERASURE_RECORD_UNSAVED_PERCENT,
 ];
 const TRIM_EVERY: Duration = Duration::from_secs(10);
 /// The most pending erasures in a reply.

@@ -111,7 +111,7 @@ impl Eraser {
                 hidden,
             )
             .await;
-            metrics::counter!("magpie_erasures_total").increment(1);
+            magpie_metrics::ERASURES_TOTAL.increment(1);
             hidden.map_err(|_| {
                 Error::Unknown(
                     "the erasure is committed, but a node has not confirmed it; repeat the request",

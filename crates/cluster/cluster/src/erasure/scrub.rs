@@ -60,7 +60,7 @@ impl Eraser {
                 continue;
             }
             if let Err(error) = self.clear_disk(ready).await {
-                metrics::counter!("magpie_erasure_scrub_failures_total").increment(1);
+                magpie_metrics::ERASURE_SCRUB_FAILURES_TOTAL.increment(1);
                 tracing::warn!(
                     error,
                     "cannot remove erased messages from the disk; they stay hidden, and the node retries"
@@ -124,7 +124,7 @@ impl Eraser {
             let recorded = blocking(move || archive.store.set_erased(erased)).await;
             recorded.map_err(|error| error.to_string())?;
         }
-        metrics::counter!("magpie_erasure_scrubs_total").increment(1);
+        magpie_metrics::ERASURE_SCRUBS_TOTAL.increment(1);
         tracing::info!(
             replicas,
             took_ms = began.elapsed().as_millis(),

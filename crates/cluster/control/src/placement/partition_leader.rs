@@ -195,7 +195,7 @@ impl PartitionLeader {
         // The next round retries on failure.
         let proposing = tokio::time::timeout(CHANGE_WITHIN, group.propose(command.encode()));
         if let Ok(Ok(_)) = proposing.await {
-            metrics::counter!("magpie_connection_events_dropped_total").increment(dropped);
+            magpie_metrics::CONNECTION_EVENTS_DROPPED_TOTAL.increment(dropped);
         }
     }
 

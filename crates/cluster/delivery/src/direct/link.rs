@@ -201,7 +201,8 @@ fn encode_by_node(messages: &[(Direct, Targets)]) -> BTreeMap<NodeId, Burst> {
 }
 
 fn count_dropped(qos: &'static str, messages: u64) {
-    metrics::counter!("magpie_messages_dropped_total", "reason" => "link_full", "qos" => qos)
+    magpie_metrics::MESSAGES_DROPPED_TOTAL
+        .with("link_full", qos)
         .increment(messages);
 }
 

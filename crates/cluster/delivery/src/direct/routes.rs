@@ -316,7 +316,7 @@ impl Routes {
     fn mark_refused(&self, changes: &[RouteChange], ordinals: &[u32]) {
         let mut table = self.inner.table.lock();
         for change in ordinals.iter().filter_map(|at| changes.get(*at as usize)) {
-            metrics::counter!("magpie_routes_refused_total").increment(1);
+            magpie_metrics::ROUTES_REFUSED_TOTAL.increment(1);
             table.refuse(&change.filter);
         }
     }

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use magpie_codec::Message;
 use magpie_control::Disk;
+use magpie_metrics::Counter;
 use magpie_partitions::Exception;
 use magpie_partitions::stream::{Done, Records, Stream};
 use magpie_state::partition::Rejection;
 use magpie_state::{EncodedRecords, PartitionId, PublishHead, Qos0Loss, Record, RuleSet};
 use magpie_storage::{Log, Space};
-use metrics::{Counter, counter, gauge};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -198,7 +198,7 @@ impl Intake {
     }
 
     fn report_size(&self) {
-        let size = gauge!("magpie_qos0_buffer_bytes", "group" => self.partition.to_string());
+        let size = magpie_metrics::QOS0_BUFFER_BYTES.with(self.partition.to_string());
         let buffer = self.buffer.lock();
         size.set(buffer.bytes() as f64);
     }
@@ -215,7 +215,7 @@ fn count_outcome(done: &Done, count: u64) -> bool {
     let quota = Exception::Rejected(Rejection::HistoryQuota);
     let over_quota = exceptions.iter().filter(|(_, it)| *it == quota).count() as u64;
     let refused = exceptions.len() as u64;
-    counter!("magpie_qos0_stored_total").increment(count.saturating_sub(refused));
+    magpie_metrics::QOS0_STORED_TOTAL.increment(count.saturating_sub(refused));
     dropped("history_quota").increment(over_quota);
     // Only a fence refuses a copy for another reason.
     dropped("takeover").increment(refused - over_quota);
@@ -223,5 +223,5 @@ fn count_outcome(done: &Done, count: u64) -> bool {
 }
 
 fn dropped(reason: &'static str) -> Counter {
-    counter!("magpie_qos0_dropped_total", "reason" => reason)
+    magpie_metrics::QOS0_DROPPED_TOTAL.with(reason)
 }

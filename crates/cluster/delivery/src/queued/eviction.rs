@@ -186,16 +186,15 @@ pub(super) fn begin_to_count(partition: PartitionId) {
 }
 
 fn count(partition: PartitionId, limit: Limit, lost: u64) {
-    let labels = [
-        ("partition", partition.to_string()),
-        ("limit", limit.name().to_owned()),
-    ];
-    metrics::counter!("magpie_messages_lost_total", &labels).increment(lost);
+    magpie_metrics::MESSAGES_LOST_TOTAL
+        .with(partition.to_string(), limit.name())
+        .increment(lost);
 }
 
 fn count_untold(partition: PartitionId, untold: u64) {
-    let labels = [("partition", partition.to_string())];
-    metrics::counter!("magpie_messages_lost_untold_total", &labels).increment(untold);
+    magpie_metrics::MESSAGES_LOST_UNTOLD_TOTAL
+        .with(partition.to_string())
+        .increment(untold);
 }
 
 #[cfg(test)]

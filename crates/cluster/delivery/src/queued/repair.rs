@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use magpie_metrics::{Gauge, Metric};
 use magpie_partitions::groups::Groups;
 use magpie_partitions::index::{LocalCopy, PartitionIndex};
 use magpie_partitions::leader_gauges::LeaderGauges;
@@ -33,14 +34,16 @@ const REQUEST_MESSAGES_MAX: usize = 1024;
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-const GAUGES: [&str; 2] = ["magpie_payload_file_bytes", "magpie_payload_files_damaged"];
+const GAUGES: [&Metric<Gauge, 1>; 2] = [
+    &magpie_metrics::PAYLOAD_FILE_BYTES,
+    &magpie_metrics::PAYLOAD_FILES_DAMAGED,
+];
 
 impl Retention {
     /// Repairs one replica until it stops.
     pub(super) async fn repair(self, partition: PartitionId, group: Partition) {
         let gauges = LeaderGauges::new(partition, &GAUGES);
-        let repaired = metrics::counter!("magpie_messages_repaired_total");
-        repaired.increment(0);
+        let repaired = magpie_metrics::MESSAGES_REPAIRED_TOTAL.handle();
         loop {
             magpie_task::tick(ROUND_EVERY).await;
             let (file_bytes, damaged_files) = group.payload_usage();

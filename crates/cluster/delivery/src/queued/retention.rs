@@ -20,6 +20,7 @@ use std::time::Duration;
 use magpie_codec::TopicName;
 use magpie_control::{ControlGroup, Members};
 use magpie_failpoint::Size;
+use magpie_metrics::{Gauge, Metric};
 use magpie_partitions::Partitions;
 use magpie_partitions::index::{PartitionIndex, Waiting};
 use magpie_partitions::leader_gauges::LeaderGauges;
@@ -62,11 +63,11 @@ const CHECKPOINT_WITHIN: Duration = Duration::from_secs(30);
 const SKIPPED_KEPT_FOR: Duration = Duration::from_secs(600);
 
 /// The gauges in which the leader reports the partition's messages.
-const SIZES: [&str; 4] = [
-    "magpie_messages_young",
-    "magpie_messages_kept",
-    "magpie_messages_kept_bytes",
-    "magpie_messages_index_bytes",
+const SIZES: [&Metric<Gauge, 1>; 4] = [
+    &magpie_metrics::MESSAGES_YOUNG,
+    &magpie_metrics::MESSAGES_KEPT,
+    &magpie_metrics::MESSAGES_KEPT_BYTES,
+    &magpie_metrics::MESSAGES_INDEX_BYTES,
 ];
 
 /// Deletes queued messages in the partitions that this node leads. Cheap to clone.

@@ -96,7 +96,7 @@ async fn drop_excess(group: Partition, losses: Vec<Loss>) -> Option<()> {
     let (sessions, messages) = (losses.len(), losses.iter().map(|loss| loss.messages));
     let messages = messages.sum();
     propose(&group, &PartitionCommand::DropQueued { losses }).await?;
-    metrics::counter!("magpie_sessions_cut_total").increment(sessions as u64);
-    metrics::counter!("magpie_session_messages_lost_total").increment(messages);
+    magpie_metrics::SESSIONS_CUT_TOTAL.increment(sessions as u64);
+    magpie_metrics::SESSION_MESSAGES_LOST_TOTAL.increment(messages);
     Some(())
 }

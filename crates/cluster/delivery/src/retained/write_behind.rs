@@ -21,13 +21,13 @@ use bytes::Bytes;
 use foldhash::fast::RandomState;
 use futures::FutureExt;
 use magpie_codec::{Message, TopicFilter, TopicName};
+use magpie_metrics::Counter;
 use magpie_partitions::Partitions;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::read_index::ReadIndexes;
 use magpie_partitions::stream::{Records, Stream};
 use magpie_state::{ClientId, EncodedRecords, PartitionId, Publish};
 use magpie_storage::{Log, Space};
-use metrics::{Counter, counter};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -164,7 +164,7 @@ impl WriteBehind {
                 log,
                 table: Mutex::default(),
                 queued: Notify::new(),
-                replaced: counter!("magpie_retained_replaced_total"),
+                replaced: magpie_metrics::RETAINED_REPLACED_TOTAL.handle(),
             }),
         }
     }

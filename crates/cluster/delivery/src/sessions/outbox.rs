@@ -162,7 +162,7 @@ impl Outbox {
             let confirmed = uncancelled(sending).await.unwrap_or_default();
             if confirmed.seq >= first {
                 let denied = denied.partition_point(|seq| *seq <= confirmed.seq);
-                metrics::counter!("magpie_wills_denied_total").increment(denied as u64);
+                magpie_metrics::WILLS_DENIED_TOTAL.increment(denied as u64);
                 // Wait for the subscribers first: a client that attaches after the batches are removed does not wait for them.
                 self.wake_attaches(&confirmed).await;
                 committed = confirmed.seq;

@@ -115,9 +115,6 @@ impl Takeover {
 
     /// Starts to finish abandoned takeovers, once the cluster has formed.
     pub(super) fn form(&self) {
-        for how in [HANDED_OVER, CONFIRMED, FENCED] {
-            count(how, 0);
-        }
         let Partitions { groups, stop, .. } = &self.inner.partitions;
         groups.lead(stop, self.clone(), abandoned::lead);
     }
@@ -188,7 +185,7 @@ impl Takeover {
             && answer.owned > 0
             && self.is_over_quota(&owner, &client, answer.owned, max).await
         {
-            metrics::counter!("magpie_user_sessions_refused_total").increment(1);
+            magpie_metrics::USER_SESSIONS_REFUSED_TOTAL.increment(1);
             // This attach created the session, so ending it loses nothing.
             self.detach(Detach {
                 client,
@@ -260,7 +257,9 @@ impl Takeover {
             if answer.superseded != Some(superseded) {
                 return Ok(None);
             }
-            count(result.how(), 1);
+            magpie_metrics::TAKEOVERS_TOTAL
+                .with(result.how())
+                .increment(1);
             Ok::<_, Error>(result.left)
         });
         let left = futures::future::try_join_all(previous).await?;
@@ -612,10 +611,6 @@ impl From<SupersedeResult> for proto::SupersedeReply {
             last_epoch,
         }
     }
-}
-
-fn count(how: &'static str, takeovers: u64) {
-    metrics::counter!("magpie_takeovers_total", "how" => how).increment(takeovers);
 }
 
 fn taken_over() -> Error {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_codec::{QoS, TopicName};
+use magpie_metrics::{Gauge, Metric};
 use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_partitions::replica_task::{Partition, propose};
 use magpie_state::partition::{
@@ -39,9 +40,9 @@ const FETCH_BYTES: usize = 256 << 10;
 const FETCHES_MAX: usize = 16;
 
 /// The number of assigned but unfinished messages, and the number of messages that are ready to be assigned.
-const GAUGES: [&str; 2] = [
-    "magpie_share_open_messages",
-    "magpie_share_pending_messages",
+const GAUGES: [&Metric<Gauge, 1>; 2] = [
+    &magpie_metrics::SHARE_OPEN_MESSAGES,
+    &magpie_metrics::SHARE_PENDING_MESSAGES,
 ];
 
 /// Runs a dispatcher during one term, whenever the partition has share groups.
@@ -346,7 +347,7 @@ impl Dispatcher {
             if let Some(assigned) = assigned {
                 remaining -= assigned.assignments.len();
                 let reassigned = assigned.assignments.len().min(returned_count) as u64;
-                metrics::counter!("magpie_share_redelivered_total").increment(reassigned);
+                magpie_metrics::SHARE_REDELIVERED_TOTAL.increment(reassigned);
                 assignments.push(assigned);
             }
             if !pending.is_in_order && pending.ready() == 0 && pending.is_live {

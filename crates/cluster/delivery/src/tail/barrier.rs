@@ -73,7 +73,7 @@ impl AdaptiveTimeout {
 
     /// Counts and logs that `nodes` have not confirmed a will.
     fn report(&self, partition: PartitionId, nodes: &[String]) {
-        metrics::counter!("magpie_will_waits_failed_total").increment(1);
+        magpie_metrics::WILL_WAITS_FAILED_TOTAL.increment(1);
         let mut warned_at = self.warned_at.lock();
         if warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
             *warned_at = Some(Instant::now());

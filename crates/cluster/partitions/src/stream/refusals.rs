@@ -40,7 +40,9 @@ impl MemoryRefusals {
                 Rejection::IndexFull => "index",
                 _ => continue,
             };
-            metrics::counter!("magpie_memory_refusals_total", "ceiling" => ceiling).increment(1);
+            magpie_metrics::MEMORY_REFUSALS_TOTAL
+                .with(ceiling)
+                .increment(1);
             // All requests of the HTTP API have the empty client id.
             if let Some(client) = batch.client_of(*ordinal).filter(|it| !it.0.is_empty()) {
                 self.slow_down(client);

@@ -166,7 +166,7 @@ impl ReplicaGuard {
         is_recovering.store(true, Ordering::Release);
         if !self.was_rolled_back.swap(true, Ordering::Relaxed) {
             magpie_failpoint::case!("a replica was rolled back");
-            metrics::counter!("magpie_replicas_rolled_back_total").increment(1);
+            magpie_metrics::REPLICAS_ROLLED_BACK_TOTAL.increment(1);
             tracing::error!(
                 group = %self.group(),
                 "this replica has lost entries that it had acknowledged, and copies them from its \

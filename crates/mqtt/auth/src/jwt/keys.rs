@@ -228,7 +228,8 @@ impl KeySet {
             read.and_then(|bytes| Published::parse(bytes, self.checks_issuer_and_audience));
         self.is_out_of_reach
             .store(parsed.is_err(), Ordering::Relaxed);
-        metrics::gauge!("magpie_reload_failed", "setting" => "auth.jwks")
+        magpie_metrics::RELOAD_FAILED
+            .with("auth.jwks")
             .set(u8::from(parsed.is_err()));
         match parsed {
             Ok(published) => {
@@ -242,7 +243,7 @@ impl KeySet {
                 Ok(())
             }
             Err(what) => {
-                metrics::counter!("magpie_auth_jwks_errors_total").increment(1);
+                magpie_metrics::AUTH_JWKS_ERRORS_TOTAL.increment(1);
                 warn!(%what, source = ?self.source, "cannot load the key set; the previous keys stay in use");
                 Err(what)
             }

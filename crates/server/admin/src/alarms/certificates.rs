@@ -20,14 +20,16 @@ impl Dated {
     /// The file whose end is the value of this row of `/metrics`, if there is one.
     pub(super) fn of_metric(metric: &str, labels: &str) -> Option<Self> {
         let listener = || labels.split('"').nth(1).map(str::to_owned);
-        match metric {
-            "magpie_tls_certificate_expires_seconds" => Some(Self::ServerCertificate),
-            "magpie_cluster_tls_certificate_expires_seconds" => Some(Self::ClusterCertificate),
-            "magpie_listener_certificate_expires_seconds" => {
-                listener().map(Self::ListenerCertificate)
-            }
-            "magpie_listener_crl_next_update_seconds" => listener().map(Self::RevocationList),
-            _ => None,
+        if metric == magpie_metrics::TLS_CERTIFICATE_EXPIRES_SECONDS.name() {
+            Some(Self::ServerCertificate)
+        } else if metric == magpie_metrics::CLUSTER_TLS_CERTIFICATE_EXPIRES_SECONDS.name() {
+            Some(Self::ClusterCertificate)
+        } else if metric == magpie_metrics::LISTENER_CERTIFICATE_EXPIRES_SECONDS.name() {
+            listener().map(Self::ListenerCertificate)
+        } else if metric == magpie_metrics::LISTENER_CRL_NEXT_UPDATE_SECONDS.name() {
+            listener().map(Self::RevocationList)
+        } else {
+            None
         }
     }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use magpie_cluster::GroupStatus;
+use magpie_metrics as metrics;
 
 use super::Kind;
 use super::Severity::{self, Critical, Warning};
@@ -39,189 +40,189 @@ pub(super) const RISING: &[Rising] = &[
     rising(
         Kind::PublishCheckFailing,
         Critical,
-        "magpie_publish_checks_total",
+        metrics::PUBLISH_CHECKS_TOTAL.name(),
         "result=\"failed\"",
         "messages got no valid answer from the service of publish_check, and were treated as on_failure says: the node's log has the cause",
     ),
     rising(
         Kind::MessagesLost,
         Critical,
-        "magpie_messages_lost_total",
+        metrics::MESSAGES_LOST_TOTAL.name(),
         "limit=\"room\"",
         "queued messages were dropped because message_hold_bytes is reached: raise it, or delete abandoned sessions",
     ),
     rising(
         Kind::MessagesDamaged,
         Critical,
-        "magpie_messages_lost_total",
+        metrics::MESSAGES_LOST_TOTAL.name(),
         "limit=\"damage\"",
         "queued messages were lost because no replica has an intact copy: the nodes' logs name the files; check the disks",
     ),
     rising(
         Kind::MessagesRepaired,
         Warning,
-        "magpie_messages_repaired_total",
+        metrics::MESSAGES_REPAIRED_TOTAL.name(),
         "",
         "queued messages were damaged or missing, and have been recovered: the node's log names the files; check its disk",
     ),
     rising(
         Kind::ReplicaRolledBack,
         Critical,
-        "magpie_replicas_rolled_back_total",
+        metrics::REPLICAS_ROLLED_BACK_TOTAL.name(),
         "",
         "replicas were rolled back, and copy what they had acknowledged from their leaders: stop no node until magpie health --synced passes here, and find out whether a volume snapshot was restored or the disk ignores fsync",
     ),
     rising(
         Kind::HistoryLost,
         Critical,
-        "magpie_history_losses_total",
+        metrics::HISTORY_LOSSES_TOTAL.name(),
         "",
         "ranges of history were lost because no replica has an intact copy: the log names the rules; check the disks, and keep the last backup",
     ),
     rising(
         Kind::HistoryDamaged,
         Warning,
-        "magpie_history_damaged_files_total",
+        metrics::HISTORY_DAMAGED_FILES_TOTAL.name(),
         "",
         "history files were found damaged, and are copied from another replica: the node's log names the files; check its disk",
     ),
     rising(
         Kind::HistoryNotWritten,
         Critical,
-        "magpie_history_write_errors_total",
+        metrics::HISTORY_WRITE_ERRORS_TOTAL.name(),
         "",
         "attempts to write history failed, and the Raft log grows until one succeeds: the node's log has the cause; check the free space and the disk",
     ),
     rising(
         Kind::FilesDeleted,
         Critical,
-        "magpie_files_deleted_total",
+        metrics::FILES_DELETED_TOTAL.name(),
         "",
         "times, a file that the node needs was found deleted or replaced: its log names the files; stop the program that does this",
     ),
     rising(
         Kind::FilesUnsaved,
         Critical,
-        "magpie_files_unsaved_total",
+        metrics::FILES_UNSAVED_TOTAL.name(),
         "",
         "attempts to save a missing file failed, and a restart may lose its data: keep the node running, take a backup, and correct the cause that its log names",
     ),
     rising(
         Kind::HistoryOverBudget,
         Warning,
-        "magpie_history_budget_drops_total",
+        metrics::HISTORY_BUDGET_DROPS_TOTAL.name(),
         "",
         "times, history was dropped before the end of its retention period because a rule's budget is reached: find the rule with magpie ctl history list, and raise --bytes or shorten --for",
     ),
     rising(
         Kind::Qos0Overflow,
         Warning,
-        "magpie_qos0_dropped_total",
+        metrics::QOS0_DROPPED_TOTAL.name(),
         "reason=\"overflow\"",
         "QoS 0 messages were delivered but not stored for history and sinks, because a buffer was full: look for a slow partition or a user who floods it, or raise cluster.qos0_buffer_bytes",
     ),
     rising(
         Kind::SessionMessagesLost,
         Warning,
-        "magpie_session_messages_lost_total",
+        metrics::SESSION_MESSAGES_LOST_TOTAL.name(),
         "",
         "messages were dropped from sessions whose queue exceeded session_bytes_max: look for clients that stay offline or read too slowly",
     ),
     rising(
         Kind::MailboxFull,
         Warning,
-        "magpie_messages_dropped_total",
+        metrics::MESSAGES_DROPPED_TOTAL.name(),
         "reason=\"mailbox_full\"",
         "QoS 0 messages were dropped because their subscribers read too slowly: check the clients with the most queued messages",
     ),
     rising(
         Kind::MemoryShortage,
         Warning,
-        "magpie_messages_dropped_total",
+        metrics::MESSAGES_DROPPED_TOTAL.name(),
         "reason=\"memory\"",
         "QoS 0 messages for slow subscribers were dropped because memory was short: check the clients with the most queued messages, or raise the memory limit",
     ),
     rising(
         Kind::MemoryShortage,
         Warning,
-        "magpie_connections_closed_total",
+        metrics::CONNECTIONS_CLOSED_TOTAL.name(),
         "cause=\"memory\"",
         "clients were disconnected because memory was short: the node's log names them; raise the memory limit",
     ),
     rising(
         Kind::LinkFull,
         Warning,
-        "magpie_messages_dropped_total",
+        metrics::MESSAGES_DROPPED_TOTAL.name(),
         "reason=\"link_full\"",
         "messages were dropped on their way to another node: check the network between the nodes",
     ),
     rising(
         Kind::SinkDeadLetters,
         Warning,
-        "magpie_sink_dead_letters_total",
+        metrics::SINK_DEAD_LETTERS_TOTAL.name(),
         "",
         "messages of sinks were rejected by a receiver or skipped by an operator: read the dead-letter topics, and the last errors in magpie ctl sink list",
     ),
     rising(
         Kind::SlowClientsDisconnected,
         Warning,
-        "magpie_mailbox_overflows_total",
+        metrics::MAILBOX_OVERFLOWS_TOTAL.name(),
         "",
         "clients were disconnected because they read too slowly: check the clients with the most queued messages",
     ),
     rising(
         Kind::ConnectionsRefused,
         Warning,
-        "magpie_connections_refused_total",
+        metrics::CONNECTIONS_REFUSED_TOTAL.name(),
         "reason=\"connection_limit\"",
         "connections were refused because max_connections is reached: raise it and the open file limit, or add a node",
     ),
     rising(
         Kind::AcceptErrors,
         Warning,
-        "magpie_accept_errors_total",
+        metrics::ACCEPT_ERRORS_TOTAL.name(),
         "",
         "connections could not be accepted: raise the open file limit",
     ),
     rising(
         Kind::SessionsRefused,
         Warning,
-        "magpie_sessions_refused_total",
+        metrics::SESSIONS_REFUSED_TOTAL.name(),
         "",
         "clients could not start a session: sessions_max is reached, or a partition has no leader",
     ),
     rising(
         Kind::MemoryRefusals,
         Warning,
-        "magpie_memory_refusals_total",
+        metrics::MEMORY_REFUSALS_TOTAL.name(),
         "",
         "requests were refused because the nodes have no memory to store more: remove data, raise memory_max, or add nodes",
     ),
     rising(
         Kind::RoutesRefused,
         Warning,
-        "magpie_routes_refused_total",
+        metrics::ROUTES_REFUSED_TOTAL.name(),
         "",
         "subscriptions were refused because the cluster has too many topic filters: use fewer or wider ones",
     ),
     rising(
         Kind::AuthServiceUnreachable,
         Warning,
-        "magpie_auth_http_errors_total",
+        metrics::AUTH_HTTP_ERRORS_TOTAL.name(),
         "",
         "clients were refused because the HTTP authenticator did not respond: check it, and auth.http_url",
     ),
     rising(
         Kind::AuditGap,
         Warning,
-        "magpie_audit_lost_total",
+        metrics::AUDIT_LOST_TOTAL.name(),
         "",
         "lines are missing from the audit log: check its disk",
     ),
     rising(
         Kind::HttpRefused,
         Warning,
-        "magpie_http_refused_total",
+        metrics::HTTP_REFUSED_TOTAL.name(),
         "",
         "HTTP connections were closed or API requests refused, because there were too many: raise http.max_connections, or use smaller connection pools",
     ),
@@ -264,13 +265,13 @@ impl Counts {
                     values[at] = values[at].saturating_add(value);
                 }
             }
-            if metric == "magpie_history_repair_stalled_seconds" {
+            if metric == metrics::HISTORY_REPAIR_STALLED_SECONDS.name() {
                 history_stalled_s = value.max(history_stalled_s);
             }
-            if metric == "magpie_payload_files_damaged" {
+            if metric == metrics::PAYLOAD_FILES_DAMAGED.name() {
                 damaged_files += value;
             }
-            if metric == "magpie_reload_failed" && value > 0 {
+            if metric == metrics::RELOAD_FAILED.name() && value > 0 {
                 failed_reloads.extend(labels.split('"').nth(1).map(str::to_owned));
             }
             if let Some(file) = Dated::of_metric(metric, labels).filter(|_| value > 0) {

@@ -89,7 +89,8 @@ pub(crate) fn of_files(
 /// Lets Prometheus compare the nodes. Releases may differ in their settings, so the label keeps their digests apart.
 pub fn export_digest(settings: &BTreeMap<String, String>) {
     let digest = crc32fast::hash(serde_json::json!(settings).to_string().as_bytes());
-    metrics::gauge!("magpie_shared_settings_digest", "release" => env!("CARGO_PKG_VERSION"))
+    magpie_metrics::SHARED_SETTINGS_DIGEST
+        .with(env!("CARGO_PKG_VERSION"))
         .set(digest);
 }
 

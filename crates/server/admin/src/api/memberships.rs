@@ -341,7 +341,7 @@ async fn apply(
     let outcomes = outcomes.map_err(|error| match error {
         magpie_cluster::Error::Refused(_) => error.into(),
         error => {
-            metrics::counter!("magpie_membership_requests_unconfirmed_total").increment(1);
+            magpie_metrics::MEMBERSHIP_REQUESTS_UNCONFIRMED_TOTAL.increment(1);
             ApiError::unavailable(&format!("{error}; repeat the request"))
         }
     })?;
@@ -377,8 +377,8 @@ async fn apply(
             }
         }
     }
-    metrics::counter!("magpie_membership_changes_total").increment(report.changed as u64);
-    metrics::counter!("magpie_memberships_refused_total").increment(report.refused.len() as u64);
+    magpie_metrics::MEMBERSHIP_CHANGES_TOTAL.increment(report.changed as u64);
+    magpie_metrics::MEMBERSHIPS_REFUSED_TOTAL.increment(report.refused.len() as u64);
     Ok(report)
 }
 
@@ -423,7 +423,7 @@ pub(super) async fn remove_all(cluster: &Cluster, user: &str) -> Result<usize, A
             .memberships
             .change(&changes, CONFIRMED_WITHIN)
             .await?;
-        metrics::counter!("magpie_membership_changes_total").increment(changes.len() as u64);
+        magpie_metrics::MEMBERSHIP_CHANGES_TOTAL.increment(changes.len() as u64);
     }
     Ok(all.len())
 }

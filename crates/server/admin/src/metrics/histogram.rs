@@ -1,5 +1,6 @@
 //! Writes a histogram whose buckets were counted elsewhere. A recorder takes only single values.
 
+use magpie_metrics::{Histogram, Metric};
 use metrics_exporter_prometheus::formatting::{
     write_help_line, write_metric_line, write_type_line,
 };
@@ -7,13 +8,13 @@ use metrics_exporter_prometheus::formatting::{
 /// Appends a histogram in the text format of Prometheus. `buckets` are upper bounds with cumulative counts.
 pub(super) fn write_histogram(
     text: &mut String,
-    name: &str,
-    help: &str,
+    metric: &Metric<Histogram, 0>,
     buckets: impl Iterator<Item = (f64, u64)>,
     sum: f64,
     count: u64,
 ) {
-    write_help_line(text, name, help);
+    let name = metric.name();
+    write_help_line(text, name, metric.description.help);
     write_type_line(text, name, "histogram");
     let buckets = buckets.map(|(bound, count)| (bound.to_string(), count));
     for (bound, count) in buckets.chain([("+Inf".to_owned(), count)]) {

@@ -16,20 +16,18 @@ const READINGS: usize = 31;
 /// In the text format of Prometheus.
 pub(super) fn text(latencies: &Latencies) -> String {
     let mut text = String::new();
-    let mut write_histogram = |name, help, durations: &Distribution| {
+    let mut write_histogram = |metric, durations: &Distribution| {
         let buckets = durations.cumulative();
         let buckets = buckets.map(|(bound, count)| (bound.as_secs_f64(), count));
         let sum_s = durations.sum().as_secs_f64();
-        write_histogram(&mut text, name, help, buckets, sum_s, durations.count());
+        write_histogram(&mut text, metric, buckets, sum_s, durations.count());
     };
     write_histogram(
-        "magpie_publish_duration_seconds",
-        "Time from reading a PUBLISH at QoS 1 or 2 to writing its PUBACK or PUBREC. It excludes the time for which a client is throttled.",
+        &magpie_metrics::PUBLISH_DURATION_SECONDS,
         &latencies.publish,
     );
     write_histogram(
-        "magpie_connect_duration_seconds",
-        "Time from reading a CONNECT, or the last AUTH that follows it, to writing a successful CONNACK.",
+        &magpie_metrics::CONNECT_DURATION_SECONDS,
         &latencies.connect,
     );
     text

@@ -1,7 +1,6 @@
 //! This node's memory use against its limit, by its main parts.
 
 use magpie_broker::MemoryUsage;
-use metrics::{describe_gauge, gauge};
 use serde::{Deserialize, Serialize};
 
 use crate::state::State;
@@ -79,9 +78,11 @@ impl MemoryUse {
         reason = "a gauge needs no more than 52 bits"
     )]
     pub(crate) fn export(&self) {
-        gauge!("magpie_memory_limit_bytes").set(self.limit_bytes as f64);
+        magpie_metrics::MEMORY_LIMIT_BYTES.set(self.limit_bytes as f64);
         for (part, bytes) in self.parts() {
-            gauge!("magpie_memory_used_bytes", "part" => part).set(bytes as f64);
+            magpie_metrics::MEMORY_USED_BYTES
+                .with(part)
+                .set(bytes as f64);
         }
     }
 }
@@ -104,21 +105,6 @@ fn replicated_bytes(cluster: &magpie_cluster::Cluster) -> u64 {
     let groups = cluster.status().groups.into_iter();
     let replicas = groups.filter_map(|it| Some(it.holds?.memory));
     replicas.map(|it| it.state.total() + it.index).sum()
-}
-
-pub(super) fn describe() {
-    describe_gauge!(
-        "magpie_memory_limit_bytes",
-        "The memory that the node may use; see memory_max. Absent if that is off."
-    );
-    describe_gauge!(
-        "magpie_memory_pool_bytes",
-        "Free buffers that the node keeps for reuse. They count as other memory in magpie_memory_used_bytes."
-    );
-    describe_gauge!(
-        "magpie_memory_used_bytes",
-        "Memory that counts against the limit, by part: state, messages, connections, kernel or other. The sum is measured, and the parts are estimates."
-    );
 }
 
 #[cfg(test)]

@@ -530,7 +530,7 @@ impl Chats {
 
 /// Counts chats that a request reads.
 fn count_rows(rows: usize) {
-    metrics::counter!("magpie_chat_rows_read_total").increment(rows as u64);
+    magpie_metrics::CHAT_ROWS_READ_TOTAL.increment(rows as u64);
 }
 
 fn by_partition<T>(

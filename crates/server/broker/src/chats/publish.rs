@@ -152,7 +152,8 @@ impl Claim {
                 Err(_) => "refused",
             },
         );
-        metrics::counter!("magpie_amendments_total", "kind" => kind, "result" => outcome)
+        magpie_metrics::AMENDMENTS_TOTAL
+            .with(kind, outcome)
             .increment(1);
         result
     }

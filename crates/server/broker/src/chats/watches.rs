@@ -124,7 +124,7 @@ impl Watches {
 
     /// Polls the other nodes while any chat is watched, and forgets the chats that no longer are.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
-        let gauge = metrics::gauge!("magpie_chats_watched");
+        let gauge = magpie_metrics::CHATS_WATCHED.handle();
         let polling = async {
             loop {
                 let chats = self.all();

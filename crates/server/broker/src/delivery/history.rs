@@ -16,8 +16,8 @@ pub(crate) mod request;
 
 use magpie_cluster::{Cluster, History, HistoryPage, HistorySelection, HistoryWindow};
 use magpie_codec::{MessageId, TopicName};
+use magpie_metrics::Gauge;
 use magpie_state::{PartitionId, Position};
-use metrics::{Gauge, gauge};
 use serde::Serialize;
 
 use crate::auth::reserved_topics;
@@ -71,7 +71,7 @@ impl Reader {
         Self {
             limited: cluster.history.limited_to(concurrent_reads),
             cluster,
-            reads: gauge!("magpie_history_reads"),
+            reads: magpie_metrics::HISTORY_READS.handle(),
         }
     }
 
@@ -181,7 +181,9 @@ pub fn parse_time_ms(text: &str) -> Option<u64> {
 /// Counts a finished request. `via` is `http` or `mqtt`.
 pub(crate) fn count_request<T>(via: &'static str, result: &Result<T, Failure>) {
     let outcome = result.as_ref().map_or_else(|it| it.code.into(), |_| "ok");
-    crate::metrics::count_history_request(via, outcome, 1);
+    magpie_metrics::HISTORY_REQUESTS_TOTAL
+        .with(via, outcome)
+        .increment(1);
 }
 
 impl Failure {

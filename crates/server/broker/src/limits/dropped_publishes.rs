@@ -5,8 +5,8 @@
 
 use std::collections::HashSet;
 
+use magpie_metrics::Counter;
 use magpie_state::ClientId;
-use metrics::{Counter, counter};
 use parking_lot::Mutex;
 use tracing::info;
 
@@ -25,7 +25,7 @@ pub(crate) struct DroppedPublishes {
 
 impl DroppedPublishes {
     pub(crate) fn register() -> Self {
-        let dropped = |reason| counter!("magpie_publishes_dropped_total", "reason" => reason);
+        let dropped = |reason| magpie_metrics::PUBLISHES_DROPPED_TOTAL.with(reason);
         Self {
             too_large: dropped("too_large"),
             invalid_topic: dropped("topic_levels"),

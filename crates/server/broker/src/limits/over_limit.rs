@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use magpie_codec::{ReasonCode, TopicName};
+use magpie_metrics::Counter;
 use magpie_state::ClientId;
-use metrics::{Counter, counter};
 use serde::{Deserialize, Serialize};
 
 use super::repeats::Repeats;
@@ -83,7 +83,7 @@ impl Resends {
     pub(crate) fn register() -> Self {
         Self {
             refusals: Repeats::new(REFUSALS_MIN, PAUSE_MAX),
-            resent: counter!("magpie_over_limit_resends_total"),
+            resent: magpie_metrics::OVER_LIMIT_RESENDS_TOTAL.handle(),
         }
     }
 

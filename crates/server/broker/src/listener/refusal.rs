@@ -7,9 +7,9 @@ use std::time::Instant;
 
 use magpie_audit::{Refusal, What};
 use magpie_auth::CertificateNames;
+use magpie_metrics::Counter;
 use magpie_task::Live;
 use magpie_transport::{Kind, OpeningError, Peer, UpgradeRefusal};
-use metrics::Counter;
 
 use crate::auth::access::Access;
 use crate::limits::connect_rate::{ConnectRates, Exceeded};

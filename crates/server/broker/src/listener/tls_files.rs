@@ -7,7 +7,6 @@ use magpie_config::Problem;
 use magpie_session::Eviction;
 use magpie_state::CertificateIds;
 use magpie_transport::{CertificateFiles, CertificateId, ClientCaFiles, Tls};
-use metrics::gauge;
 use parking_lot::Mutex;
 use tracing::{error, info, warn};
 
@@ -114,7 +113,8 @@ impl TlsFiles {
         {
             tls.set_certificate(certificate.clone());
             if is_own {
-                gauge!("magpie_listener_certificate_expires_seconds", "listener" => name)
+                magpie_metrics::LISTENER_CERTIFICATE_EXPIRES_SECONDS
+                    .with(name)
                     .set(ends_s);
             }
         }
@@ -131,7 +131,9 @@ impl TlsFiles {
             }
             tls.set_verifier(Arc::clone(&verifier));
             if cas.has_lists() {
-                gauge!("magpie_listener_crl_next_update_seconds", "listener" => name).set(update_s);
+                magpie_metrics::LISTENER_CRL_NEXT_UPDATE_SECONDS
+                    .with(name)
+                    .set(update_s);
             }
         }
         let warnings = cas.warnings(self.shared.cluster.clock.now());

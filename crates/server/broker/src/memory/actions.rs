@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use metrics::{Counter, counter, describe_counter};
+use magpie_metrics::Counter;
 use tracing::warn;
 
 /// One measure against a shortage of memory.
@@ -40,12 +40,8 @@ pub(super) struct Actions([(Counter, AtomicU64); TEXTS.len()]);
 
 impl Actions {
     pub(super) fn register() -> Self {
-        describe_counter!(
-            "magpie_memory_actions_total",
-            "Measures against a shortage of memory, by action: defer, drop, refuse_connection, refuse_subscription, refuse_request, close or pause."
-        );
         Self(TEXTS.map(|(action, _)| {
-            let counter = counter!("magpie_memory_actions_total", "action" => action);
+            let counter = magpie_metrics::MEMORY_ACTIONS_TOTAL.with(action);
             (counter, AtomicU64::new(0))
         }))
     }

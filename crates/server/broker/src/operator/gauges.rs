@@ -70,15 +70,17 @@ pub(crate) async fn run(
         access.traces.tidy();
         clients.subscribers.samplers.remove_expired(Instant::now());
         let passwords = access.authenticator.password_cache().count();
-        metrics::gauge!("magpie_auth_password_cache_entries").set(passwords as f64);
+        magpie_metrics::AUTH_PASSWORD_CACHE_ENTRIES.set(passwords as f64);
         let metrics = &clients.metrics;
-        ::metrics::gauge!("magpie_settings_digest").set(settings_digest(&config.get(), &cluster));
+        magpie_metrics::SETTINGS_DIGEST.set(settings_digest(&config.get(), &cluster));
         cluster.loads.report(load(&totals, metrics));
         metrics.connections.set(totals.connections as f64);
         metrics.half_open.set(slots.half_open() as f64);
         metrics.subscriptions.set(totals.subscriptions as f64);
         metrics.filters.set(totals.filters as f64);
-        metrics::counter!("magpie_subscription_table_writes_total").absolute(totals.table_writes);
+        magpie_metrics::SUBSCRIPTION_TABLE_WRITES_TOTAL
+            .handle()
+            .absolute(totals.table_writes);
         visits_allowed += VISITS_PER_TICK;
         if visits_allowed < totals.clients {
             continue;

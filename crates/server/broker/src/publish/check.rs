@@ -13,9 +13,9 @@ use magpie_auth::{CheckRequest, OnFailure, PublishCheck, Verdict};
 use magpie_cluster::{Cluster, HistoryWindow, Retry};
 use magpie_codec::{Message, PayloadFormat, QoS, ReasonCode, Text, TopicFilter, TopicName, Will};
 use magpie_config::Problem;
+use magpie_metrics::{Counter, Gauge};
 use magpie_state::{ClientId, PartitionId, Position};
 use magpie_task::Live;
-use metrics::{Counter, Gauge, counter, gauge, histogram};
 use tokio::sync::oneshot;
 
 use super::refusal::{Cause, Refusal};
@@ -83,8 +83,7 @@ impl Checker {
         cluster: Cluster,
         history: Arc<Reader>,
     ) -> Result<Self, Problem> {
-        let result =
-            |result: &'static str| counter!("magpie_publish_checks_total", "result" => result);
+        let result = |result: &'static str| magpie_metrics::PUBLISH_CHECKS_TOTAL.with(result);
         Ok(Self {
             service: PublishCheck::new(&config.publish_check, &cluster.clock)?,
             cluster,
@@ -94,7 +93,7 @@ impl Checker {
             on_failure: Live::new(config.publish_check.on_failure),
             packet_bytes_max: config.session.decoder_limits().packet_bytes_max,
             results: ["allowed", "replaced", "denied", "failed"].map(result),
-            pending: gauge!("magpie_publish_checks_pending"),
+            pending: magpie_metrics::PUBLISH_CHECKS_PENDING.handle(),
         })
     }
 
@@ -177,7 +176,9 @@ impl Checker {
             None => None,
         };
         self.pending.decrement(1);
-        histogram!("magpie_publish_check_seconds").record(began.elapsed());
+        magpie_metrics::PUBLISH_CHECK_SECONDS
+            .handle()
+            .record(began.elapsed());
         let [allowed, replaced, denied, failed] = &self.results;
         let (counter, checked) = match verdict {
             Some(Verdict::Allow) => (allowed, allow(None)),

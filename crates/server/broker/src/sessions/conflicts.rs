@@ -27,7 +27,7 @@ impl Conflicts {
     /// Notes that an accepted connection of `client` was taken over.
     pub(crate) fn note_takeover(&self, client: &ClientId, now: Instant) {
         if self.0.note(client, now, || client.clone()) {
-            metrics::counter!("magpie_client_id_conflicts_total").increment(1);
+            magpie_metrics::CLIENT_ID_CONFLICTS_TOTAL.increment(1);
         }
     }
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use magpie_audit::{Refusal, What};
 use magpie_state::partition::StoredSession;
-use metrics::counter;
 use tokio::time::timeout;
 
 use super::Sessions;
@@ -35,13 +34,13 @@ pub(super) async fn report(
     let size = match counting.await {
         Some(queue) if queue.messages == 0 => return,
         Some(queue) => {
-            counter!("magpie_session_messages_discarded_total").increment(queue.messages);
+            magpie_metrics::SESSION_MESSAGES_DISCARDED_TOTAL.increment(queue.messages);
             let or_more = if queue.is_complete { "" } else { " or more" };
             format!("{}{or_more} messages", queue.messages)
         }
         None => "not counted in time, and possibly empty".to_owned(),
     };
-    counter!("magpie_session_queues_discarded_total").increment(1);
+    magpie_metrics::SESSION_QUEUES_DISCARDED_TOTAL.increment(1);
     let why = "Clean Start discarded the session's queue";
     let access = &sessions.access;
     if access.traces.is_on() {

@@ -121,7 +121,7 @@ pub(crate) async fn on_resume(
     changed.extend(denied.iter_mut().filter_map(suspend));
     commit_all(&sessions.cluster, client, epoch, changed).await?;
     if let Some(lost @ 1..) = lost {
-        metrics::counter!("magpie_session_messages_denied_total").increment(lost);
+        magpie_metrics::SESSION_MESSAGES_DENIED_TOTAL.increment(lost);
         let record = Record::CountLost {
             client: client.clone(),
             epoch,

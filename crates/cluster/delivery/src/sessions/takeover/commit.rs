@@ -127,7 +127,7 @@ impl Takeover {
                     )),
                     Err(Exception::Rejected(_)) => Err(Error::Full("memory_max")),
                     Err(_) => {
-                        metrics::counter!("magpie_sessions_refused_total").increment(1);
+                        magpie_metrics::SESSIONS_REFUSED_TOTAL.increment(1);
                         Err(Error::Full("sessions_max, or outbox_bytes_max"))
                     }
                     Ok(_) => Err(Error::Unknown("the partition returned no attach result")),

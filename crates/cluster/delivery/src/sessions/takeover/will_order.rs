@@ -69,7 +69,7 @@ impl Takeover {
         let Some(stream) = self.streams().get(usize::from(batch.target.0)) else {
             return;
         };
-        metrics::counter!("magpie_wills_late_total").increment(1);
+        magpie_metrics::WILLS_LATE_TOTAL.increment(1);
         if !stream.hold(&client, batch) {
             return;
         }

@@ -69,7 +69,7 @@ impl Marks {
         self.paused_until = now.checked_add(pause);
         let is_full = self.open() + 1 >= client.node.config.history.pending_requests;
         if !pause.is_zero() || is_full {
-            metrics::counter!("magpie_chat_marks_throttled_total").increment(1);
+            magpie_metrics::CHAT_MARKS_THROTTLED_TOTAL.increment(1);
         }
         // Marks are answered in order, so one that cannot wait hurries the earlier ones.
         let can_wait = ticket.is_none() && mark.only_reads() && !is_full;

@@ -108,7 +108,7 @@ impl Watches {
 
     fn end(&mut self, client: &mut Requester<'_>, chat: &TopicName) {
         self.0.retain(|it| it.chat != *chat);
-        metrics::counter!("magpie_chat_watches_ended_total").increment(1);
+        magpie_metrics::CHAT_WATCHES_ENDED_TOTAL.increment(1);
         if let Some(notice) = plain_notice(chat.as_str(), "stale") {
             client.send_notice(&notice);
         }

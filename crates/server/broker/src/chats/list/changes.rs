@@ -43,7 +43,7 @@ impl Chats {
         bytes_max: usize,
     ) -> Result<bool, Failure> {
         if since.cluster != now.cluster {
-            metrics::counter!("magpie_chat_list_resets_total").increment(1);
+            magpie_metrics::CHAT_LIST_RESETS_TOTAL.increment(1);
             list.reset = true;
             return Ok(false);
         }

@@ -92,7 +92,7 @@ impl Chats {
                         selection.after = Some(next);
                         open.push((selection, row));
                     } else {
-                        metrics::counter!("magpie_chat_searches_stopped_total").increment(1);
+                        magpie_metrics::CHAT_SEARCHES_STOPPED_TOTAL.increment(1);
                         // The newest message is at most this recent.
                         let chat = &mut row.chat;
                         chat.active_ms = chat.active_ms.max(row.quiet_ms);

@@ -1,0 +1,86 @@
+//! The metrics of the cluster: its members, Raft groups, time and backups.
+
+crate::description::declare! {
+    /// When the newest stored backup of the cluster began, as Unix time; 0 if there is none.
+    BACKUP_LAST_TIMESTAMP_SECONDS: Gauge = "magpie_backup_last_timestamp_seconds";
+    /// Replicas on this node that write no checkpoint until a running backup has read them.
+    BACKUP_PINNED_CHECKPOINTS: Gauge = "magpie_backup_pinned_checkpoints";
+    /// Disk space in the data directory taken by the backup that this node collects or sends.
+    BACKUP_SPOOL_BYTES: Gauge = "magpie_backup_spool_bytes";
+    /// Backups that this node began and could not send completely.
+    BACKUPS_FAILED_TOTAL: Counter = "magpie_backups_failed_total";
+    /// 1 once this node has cluster time. Until then, it deletes no expired message and publishes no scheduled message.
+    CLOCK_AGREED: Gauge = "magpie_clock_agreed";
+    /// The jump of cluster time that is held for `cluster.clock_hold`; negative for a jump back, and 0 without a hold.
+    CLOCK_HELD_JUMP_SECONDS: Gauge = "magpie_clock_held_jump_seconds";
+    /// How far this node's system clock is ahead of cluster time; negative if it is behind.
+    CLOCK_OFFSET_SECONDS: Gauge = "magpie_clock_offset_seconds";
+    /// Nodes whose cluster secret is not this node's: different (members with another first secret), refused (members and seeds with no secret in
+    /// common) or caller (addresses of other nodes that this node refuses).
+    CLUSTER_SECRET_MISMATCHES: Gauge(state) = "magpie_cluster_secret_mismatches";
+    /// Cluster secrets that this node accepts: 2 during a rotation, otherwise 1.
+    CLUSTER_SECRETS: Gauge = "magpie_cluster_secrets";
+    /// Expiry time of the inter-node TLS certificate, in seconds since the Unix epoch.
+    CLUSTER_TLS_CERTIFICATE_EXPIRES_SECONDS: Gauge = "magpie_cluster_tls_certificate_expires_seconds";
+    /// Estimated memory of the routes, users, ACL rules and bans on this node.
+    CONTROL_MEMORY_BYTES: Gauge = "magpie_control_memory_bytes";
+    /// Seeds of this node that belong to another cluster, or to a separate copy of this one.
+    FOREIGN_SEEDS: Gauge = "magpie_foreign_seeds";
+    /// The used part of a partition's share of a cluster-wide limit, if this node leads it. At 1, requests are refused.
+    LIMIT_USED_RATIO: Gauge(group, setting) = "magpie_limit_used_ratio";
+    /// Links of this node that work in only one direction or only for small packets, on every route.
+    LINKS_BROKEN: Gauge = "magpie_links_broken";
+    /// 1 while a node is slow or set aside for this cause: disk, network, cpu or crashes.
+    MEMBER_SLOW: Gauge(member, cause) = "magpie_member_slow";
+    /// Nodes of the cluster by their recorded state, which changes only with a quorum.
+    MEMBERS: Gauge(state) = "magpie_members";
+    /// Nodes that respond to this node, itself included.
+    MEMBERS_REACHABLE: Gauge = "magpie_members_reachable";
+    /// Nodes that this node reaches only through a third one.
+    MEMBERS_RELAYED: Gauge = "magpie_members_relayed";
+    /// Nodes that do not respond to this node.
+    MEMBERS_UNREACHABLE: Gauge = "magpie_members_unreachable";
+    /// 1 while this node is out of service because it is slow or keeps crashing.
+    NODE_SET_ASIDE: Gauge = "magpie_node_set_aside";
+    /// Calls with which this node has queried partitions on other nodes. One call may carry many queries.
+    PARTITION_CALLS_TOTAL: Counter = "magpie_partition_calls_total";
+    /// Linearizable reads that needed the leader's heartbeats, as during an election, a move of replicas or an upgrade.
+    PARTITION_READ_FALLBACKS_TOTAL: Counter = "magpie_partition_read_fallbacks_total";
+    /// Linearizable reads of a partition that this node has begun, for example for a connect, a chat list or a member list.
+    PARTITION_READS_TOTAL: Counter = "magpie_partition_reads_total";
+    /// Partitions with fewer replicas than the replication factor and the members allow. A replica counts once it has copied its history, and while
+    /// its member is down.
+    PARTITIONS_UNDER_REPLICATED: Gauge = "magpie_partitions_under_replicated";
+    /// Committed entries that this node has not applied.
+    RAFT_APPLY_LAG_ENTRIES: Gauge(group) = "magpie_raft_apply_lag_entries";
+    /// Entries in this node's log that are not committed.
+    RAFT_COMMIT_LAG_ENTRIES: Gauge(group) = "magpie_raft_commit_lag_entries";
+    /// Commit index of the group.
+    RAFT_COMMITTED_ENTRIES_TOTAL: Counter(group) = "magpie_raft_committed_entries_total", copied;
+    /// 1 if this node knows a leader of the group.
+    RAFT_HAS_LEADER: Gauge(group) = "magpie_raft_has_leader";
+    /// 1 if a leader of the group with a quorum has responded to this node recently.
+    RAFT_HAS_QUORUM: Gauge(group) = "magpie_raft_has_quorum";
+    /// 1 if this node leads the group.
+    RAFT_LEADING: Gauge(group) = "magpie_raft_leading";
+    /// Approximate size of the log entries that are held for an absent or lagging replica; see `cluster.log_hold`.
+    RAFT_LOG_HELD_BYTES: Gauge(group) = "magpie_raft_log_held_bytes";
+    /// Raft term of the group, as this node knows it.
+    RAFT_TERM: Gauge(group) = "magpie_raft_term";
+    /// Estimated memory of this node's replica of a partition, by part.
+    REPLICA_MEMORY_BYTES: Gauge(group, part) = "magpie_replica_memory_bytes";
+    /// The memory that each replica of a partition may use. It is absent if there is no limit.
+    REPLICA_MEMORY_SHARE_BYTES: Gauge(group) = "magpie_replica_memory_share_bytes";
+    /// The used part of magpie_replica_memory_share_bytes. The partition refuses growth at about 1.
+    REPLICA_MEMORY_USED_RATIO: Gauge(group) = "magpie_replica_memory_used_ratio";
+    /// Replicas of this node that had lost log entries which they had acknowledged.
+    REPLICAS_ROLLED_BACK_TOTAL: Counter = "magpie_replicas_rolled_back_total";
+    /// Slow nodes that this node has set aside as the leader of the control group.
+    SET_ASIDE_TOTAL: Counter = "magpie_set_aside_total";
+    /// A digest of the settings of the publish check, of chats and of scheduled messages, which all releases compute alike; 0 if none is set.
+    SETTINGS_DIGEST: Gauge = "magpie_settings_digest";
+    /// A digest of all settings that must be equal on all nodes. Compare it among the nodes of one release.
+    SHARED_SETTINGS_DIGEST: Gauge(release) = "magpie_shared_settings_digest";
+    /// Raft groups that the loss of this zone would leave without a majority.
+    ZONE_DEPENDENT_GROUPS: Gauge(zone) = "magpie_zone_dependent_groups";
+}
