@@ -170,24 +170,6 @@ impl Keys {
     }
 }
 
-#[cfg(test)]
-impl Keys {
-    /// Ends the pause after the last load.
-    pub(super) async fn forget_reading(&self) {
-        if let Some(set) = &self.set {
-            *set.read_at.lock().await = None;
-        }
-    }
-
-    /// Simulates a load that hangs until the result is dropped.
-    pub(super) async fn read_for_ever(&self) -> Option<impl Drop> {
-        let set = self.set.as_ref()?;
-        let mut reading = set.read_at.lock().await;
-        *reading = None;
-        Some(reading)
-    }
-}
-
 impl KeySet {
     fn fitting(&self, header: &Header) -> Vec<Arc<Key>> {
         let published = self.published.read();
@@ -266,5 +248,23 @@ async fn refresh(keys: Weak<Keys>) {
             return;
         }
         tokio::time::sleep(RETRY_EVERY).await;
+    }
+}
+
+#[cfg(test)]
+impl Keys {
+    /// Ends the pause after the last load.
+    pub(super) async fn forget_reading(&self) {
+        if let Some(set) = &self.set {
+            *set.read_at.lock().await = None;
+        }
+    }
+
+    /// Simulates a load that hangs until the result is dropped.
+    pub(super) async fn read_for_ever(&self) -> Option<impl Drop> {
+        let set = self.set.as_ref()?;
+        let mut reading = set.read_at.lock().await;
+        *reading = None;
+        Some(reading)
     }
 }
