@@ -21,9 +21,11 @@ from collections import namedtuple
 from pathlib import Path
 
 import packets
-from canary import Canary
-from doors import PATH, TRANSPORTS, Doors
-from packets import CONNACK, DISCONNECT, PING, PINGRESP, PUBACK, PUBCOMP, PUBLISH, PUBREC, SUBACK, Closed, Raw, connect, connected, publish, subscribe
+from doors import PATH, TRANSPORTS
+from kit.canary import Canary
+from kit.cluster import Cluster
+from kit.mqtt.blocking import Client
+from packets import CONNACK, DISCONNECT, PING, PINGRESP, PUBACK, PUBCOMP, PUBLISH, PUBREC, SUBACK, Closed, Raw, connect, publish, subscribe
 from report import Failure, Suite, check, say, wait_until
 
 CANARY_P99_AIM_MS = 250
@@ -57,13 +59,13 @@ def main():
 
 def suffer(magpie, attack, random):
     """On a node of its own, so that no attack hides in memory that another one left."""
-    doors = Doors(magpie, TRANSPORTS[1:] if attack.transport else (), count=1)
-    cluster = doors.cluster
+    cluster = Cluster(magpie, 1)
+    doors = {transport: cluster.listen(transport)[0] for transport in (TRANSPORTS if attack.transport else ())}
     # Otherwise what nobody subscribes to any more is remembered for half a minute, and a busy machine leaves a flood's last SUBSCRIBE too
     # long without an answer.
     cluster.nodes[0].environment = {"MAGPIE_CLUSTER__ROUTE_LINGER": "1s", "MAGPIE_SESSION__PUBLISH_DEADLINE": "60s"}
     with cluster:
-        target = Target(cluster.nodes[0], random, {transport: ports[0] for transport, ports in doors.doors.items()})
+        target = Target(cluster.nodes[0], random, doors)
         try:
             if attack.writes:
                 target.fill_log()
@@ -131,7 +133,7 @@ class Target:
         return peak, sung, remark
 
     def fill_log(self):
-        writer = connected(self.port, "filler")
+        writer = Client(self.port, "filler")
         payload = b"x" * 10_000
         publish_fast(writer, [f"filled/{number % 100}" for number in range(LOG_FILLED_BYTES // 10_000)], payload, 1, LOG_FILLED_BYTES // 10_000)
         writer.close(True)
@@ -143,10 +145,7 @@ class Target:
 
     def memory(self, field):
         """In MiB."""
-        for line in (self.proc / "status").read_text().splitlines():
-            if line.startswith(field + ":"):
-                return int(line.split()[1]) / 1024
-        raise Failure("the node has ended")
+        return self.node.memory_bytes(field) / 2**20
 
     def sessions(self):
         """That nobody is connected to."""
@@ -314,13 +313,13 @@ def dripped_connect(target):
 def user_properties(target):
     """60,000 of them in a PUBLISH, to 20 subscribers, and in a CONNECT, SUBSCRIBE and UNSUBSCRIBE."""
     many = packets.user_property("a", "b") * 60_000
-    readers = [connected(target.port, f"props-{number}") for number in range(20)]
+    readers = [Client(target.port, f"props-{number}") for number in range(20)]
     for reader in readers:
         reader.send(subscribe(["props"], qos=1))
         reader.expect(SUBACK)
     told = []
     for number in range(5):
-        writer = connected(target.port, "props-writer")
+        writer = Client(target.port, "props-writer")
         writer.send(publish("props", b"x", 1, number + 1, properties=many))
         told.append(f"PUBLISH {answer_to(writer)}")
         if "accepted" in told[-1]:
@@ -331,7 +330,7 @@ def user_properties(target):
     fewer = 60_000
     while "accepted" not in told[-1]:
         fewer //= 2
-        writer = connected(target.port, "props-writer")
+        writer = Client(target.port, "props-writer")
         writer.send(publish("props", b"x", 1, 1, properties=many[:7 * fewer]))
         told.append("accepted" if answer_to(writer) == "accepted" else told[-1])
         writer.close()
@@ -341,7 +340,7 @@ def user_properties(target):
         told.append(f"CONNECT {answer_to(greeted)}")
         greeted.close(True)
     for body in (subscribe(["x"], properties=many), packets.unsubscribe(["x"], properties=many)):
-        asking = connected(target.port, "props-asks")
+        asking = Client(target.port, "props-asks")
         asking.send(body)
         told.append(f"{'UN' if body[0] >> 4 == packets.UNSUBSCRIBE else ''}SUBSCRIBE {answer_to(asking)}")
         asking.close(True)
@@ -352,7 +351,7 @@ def user_properties(target):
 
 def huge_packets(target):
     """After CONNECT: 256 MiB announced is refused at once; the largest packet announced and not sent costs nothing by itself."""
-    liars = [connected(target.port, f"liar-{number}") for number in range(300)]
+    liars = [Client(target.port, f"liar-{number}") for number in range(300)]
     codes = set()
     for liar in liars:
         liar.send(b"\x30\xff\xff\xff\x7f" + b"\0\1x" + b"y" * 100)
@@ -361,7 +360,7 @@ def huge_packets(target):
         check(took is not None, "a packet of 256 MiB is waited for")
         codes |= {body[0] for first, body in came if first >> 4 == DISCONNECT}
     check(codes == {0x95}, f"closed with {codes}")
-    slow = [connected(target.port, f"slow-{number}", keep_alive_s=3) for number in range(500)]
+    slow = [Client(target.port, f"slow-{number}", keep_alive_s=3) for number in range(500)]
     for one in slow:
         one.send(b"\x30" + packets.varint(1024 * 1024 - 100) + packets.text("announced") + b"\0")
     took = [one.until_closed(10)[0] for one in slow]
@@ -371,8 +370,8 @@ def huge_packets(target):
 
 def dripped_packets(target):
     """[MQTT-3.1.2-22]: bytes are no packet: who drips them is gone after one and a half times the Keep Alive. Whole packets in pieces are fine."""
-    drips = [connected(target.port, f"dripping-{number}", keep_alive_s=2) for number in range(100)]
-    honest = connected(target.port, "piecewise", keep_alive_s=4)
+    drips = [Client(target.port, f"dripping-{number}", keep_alive_s=2) for number in range(100)]
+    honest = Client(target.port, "piecewise", keep_alive_s=4)
     body = publish("drip", b"z" * 1000)
     began, ends = time.monotonic(), []
     for at in range(80):
@@ -401,7 +400,7 @@ def dripped_packets(target):
 
 def deep_topics(target):
     """128 levels are the most; 10,000 filters as deep as that by one client, no two alike from their first level on."""
-    client = connected(target.port, "deep")
+    client = Client(target.port, "deep")
     at_most, beyond = "/".join("d" * 128), "/".join("d" * 129)
     client.send(subscribe([at_most]))
     check(client.expect(SUBACK)[-1] == 0, "128 levels are refused")
@@ -410,7 +409,7 @@ def deep_topics(target):
     told = []
     for topic in (beyond, "/" * 65_535):
         for asked in (publish(topic, b"", 1), publish(topic), subscribe([topic])):
-            sender = connected(target.port, "deeper")
+            sender = Client(target.port, "deeper")
             sender.send(asked)
             told.append(answer_to(sender))
             sender.close()
@@ -426,7 +425,7 @@ def deep_topics(target):
 
 def wildcard_blow_up(target):
     """All 2^12 filters of 12 levels of `a` or `+`, each with 20 publishers' messages to match; and 100 clients with +/+/.../#."""
-    client = connected(target.port, "blow-up")
+    client = Client(target.port, "blow-up")
     filters = ["/".join("+" if bits >> level & 1 else "a" for level in range(12)) for bits in range(1 << 12)]
     granted = 0
     for start in range(0, len(filters), 512):
@@ -434,11 +433,11 @@ def wildcard_blow_up(target):
         codes = client.expect(SUBACK)[3:]
         check(set(codes) <= {1, 0x97}, f"SUBACK {set(codes)}")
         granted += codes.count(1)
-    crowd = [connected(target.port, f"plus-{number}") for number in range(100)]
+    crowd = [Client(target.port, f"plus-{number}") for number in range(100)]
     for number, one in enumerate(crowd):
         one.send(subscribe(["/".join("+" * (number % 60 + 1)) + "/#", "#", "+/#"]))
         one.expect(SUBACK)
-    writers = [connected(target.port, f"blow-{number}") for number in range(20)]
+    writers = [Client(target.port, f"blow-{number}") for number in range(20)]
     began = time.monotonic()
     for turn in range(10):
         for writer in writers:
@@ -451,7 +450,7 @@ def wildcard_blow_up(target):
     for one in (client, *crowd, *writers):
         one.close()
     # What one client had used up is free again.
-    late = connected(target.port, "late-plus")
+    late = Client(target.port, "late-plus")
 
     def is_granted():
         late.send(subscribe(["+/x/+/x/+/x/+/x/+/x/+/x/x/x/+"], 9))
@@ -464,7 +463,7 @@ def wildcard_blow_up(target):
 
 def subscription_flood(target):
     """10 clients with as many subscriptions as they may have; one more is refused."""
-    clients = [connected(target.port, f"flood-{number}") for number in range(10)]
+    clients = [Client(target.port, f"flood-{number}") for number in range(10)]
     for number, client in enumerate(clients):
         for start in range(0, 10_000, 1000):
             client.send(subscribe([f"flood/{number}/{start + index}/+/x" for index in range(1000)], start // 1000 + 1, qos=1))
@@ -494,10 +493,10 @@ def never_reads_properties(target):
 def flooded(target, floods, properties=b""):
     told = []
     for qos, size, count in floods:
-        reader = connected(target.port, "never-reads", receive_buffer=4096)
+        reader = Client(target.port, "never-reads", receive_buffer=4096)
         reader.send(subscribe(["flood"], qos=qos))
         reader.expect(SUBACK)
-        writer = connected(target.port, "fast")
+        writer = Client(target.port, "fast")
         took = publish_fast(writer, "flood", b"x" * size, qos, count, properties=properties)
         told.append(f"{count} of {size + len(properties)} B at QoS {qos} in {took:.1f} s")
         reader.close()
@@ -507,7 +506,7 @@ def flooded(target, floods, properties=b""):
 
 def never_reads_answers(target):
     """A client that sends what must be answered and reads no answer: it is not read any more."""
-    deaf = connected(target.port, "deaf", receive_buffer=4096)
+    deaf = Client(target.port, "deaf", receive_buffer=4096)
     sent = 0
     try:
         while sent < 20_000_000:
@@ -521,9 +520,9 @@ def never_reads_answers(target):
 
 def retained_flood(target):
     """10^4 retained by one client, all asked for by 20 clients at once of whom 10 do not read, then cleared."""
-    writer = connected(target.port, "hoarder")
+    writer = Client(target.port, "hoarder")
     publish_fast(writer, [f"hoard/{number}" for number in range(10_000)], b"x" * 1000, 1, 10_000, retain=True)
-    readers = [connected(target.port, f"hoard-{number}", receive_buffer=4096 if number % 2 else None) for number in range(20)]
+    readers = [Client(target.port, f"hoard-{number}", receive_buffer=4096 if number % 2 else None) for number in range(20)]
     for reader in readers:
         reader.send(subscribe(["hoard/#"]))
     got = 0
@@ -535,7 +534,7 @@ def retained_flood(target):
         reader.close()
     publish_fast(writer, [f"hoard/{number}" for number in range(10_000)], b"", 1, 10_000, retain=True)
     writer.close()
-    late = connected(target.port, "hoard-late")
+    late = Client(target.port, "hoard-late")
     late.send(subscribe(["hoard/#"]))
     late.expect(SUBACK)
     try:
@@ -549,7 +548,7 @@ def retained_flood(target):
 
 def qos2_held(target):
     """Nobody releases: 100 clients of version 5 send more than Receive Maximum, 5 of version 3, which has none, all packet ids there are."""
-    clients = [connected(target.port, f"held-{number}") for number in range(100)]
+    clients = [Client(target.port, f"held-{number}") for number in range(100)]
     many = b"".join(publish("held", b"y" * 100, 2, number) for number in range(1, 1001))
     for client in clients:
         client.send(many, 30)
@@ -557,7 +556,7 @@ def qos2_held(target):
         for _ in range(1000):
             client.expect(PUBREC)
         client.close()
-    clients = [connected(target.port, f"held-3-{number}", 4) for number in range(5)]
+    clients = [Client(target.port, f"held-3-{number}", 4) for number in range(5)]
     held = [0]
 
     def hold(lane):
@@ -577,11 +576,11 @@ def qos2_held(target):
 def never_acknowledges(target):
     """50 subscribers at QoS 2 that answer nothing, with sessions that outlive their connections."""
     properties = packets.session_expiry(5)
-    readers = [connected(target.port, f"silent-{number}", properties=properties) for number in range(50)]
+    readers = [Client(target.port, f"silent-{number}", properties=properties) for number in range(50)]
     for reader in readers:
         reader.send(subscribe(["silent"], qos=2))
         reader.expect(SUBACK)
-    writer = connected(target.port, "silent-writer")
+    writer = Client(target.port, "silent-writer")
     took = publish_fast(writer, "silent", b"z" * 1000, 2, 3000)
     held = []
     for reader in readers:
@@ -615,7 +614,7 @@ def takeover_storm(target):
                 raw.close()
 
     in_parallel(50, storm)
-    last = connected(target.port, "stormy")
+    last = Client(target.port, "stormy")
     last.send(subscribe(["storm"], qos=1))
     last.expect(SUBACK)
     last.send(publish("storm", b"calm", 1, 7))
@@ -626,13 +625,13 @@ def takeover_storm(target):
 
 def will_flood(target):
     """1,000 wills of 7 kB, all at once, which nobody asked for but one who does not read and one who does."""
-    reader = connected(target.port, "heir")
+    reader = Client(target.port, "heir")
     reader.send(subscribe(["wills/#"], qos=1))
     reader.expect(SUBACK)
-    deaf = connected(target.port, "deaf-heir", receive_buffer=4096)
+    deaf = Client(target.port, "deaf-heir", receive_buffer=4096)
     deaf.send(subscribe(["wills/#"]))
     deaf.expect(SUBACK)
-    mortals = [connected(target.port, f"mortal-{number}", will=(f"wills/{number}", b"w" * 7000, number % 2, False)) for number in range(1000)]
+    mortals = [Client(target.port, f"mortal-{number}", will=(f"wills/{number}", b"w" * 7000, number % 2, False)) for number in range(1000)]
     began = time.monotonic()
     for mortal in mortals:
         mortal.close()
@@ -654,7 +653,7 @@ def session_flood(target):
     """10,000 sessions of new client ids, each with a subscription, left behind; they end five seconds later."""
     def flood(lane):
         for number in range(500):
-            raw = connected(target.port, f"flood-{lane}-{number}", properties=packets.session_expiry(5))
+            raw = Client(target.port, f"flood-{lane}-{number}", properties=packets.session_expiry(5))
             raw.send(subscribe([f"session/{lane}/{number}"], qos=1))
             raw.expect(SUBACK)
             raw.close()

@@ -11,6 +11,7 @@ and then: whatever was acknowledged must be there at the end. Configuration file
 """
 
 import argparse
+import contextlib
 import os
 import random
 import signal
@@ -23,10 +24,12 @@ import time
 from pathlib import Path
 
 import packets
-from canary import Canary
-from clients import Patient
-from doors import PATH, TRANSPORTS, Doors
-from packets import CONNACK, PUBLISH, PUBREC, PUBREL, SUBACK, Closed, Raw, connect, connected, publish, subscribe, unsubscribe
+from doors import PATH, TRANSPORTS
+from kit.canary import Canary
+from kit.cluster import Cluster
+from kit.load import Load
+from kit.mqtt.blocking import Client
+from packets import CONNACK, PUBREC, PUBREL, Closed, Raw, connect, publish, subscribe, unsubscribe
 from report import Failure, Suite, check, wait_until
 
 # For two minutes. In longer runs the cache of the log fills with smaller and smaller entries, which take more memory than it counts; there
@@ -101,14 +104,14 @@ retention = [{ filter = "telemetry/#", age = "1h", bytes = "1GiB" }, { filter = 
 
 
 def fuzz(magpie, seed, seconds):
-    doors = Doors(magpie, TRANSPORTS[1:], count=1)
-    cluster, doors = doors.cluster, {transport: ports[0] for transport, ports in doors.doors.items()}
+    cluster = Cluster(magpie, 1)
+    doors = {transport: cluster.listen(transport)[0] for transport in TRANSPORTS}
     node = cluster.nodes[0]
     node.environment = LIMITS
     with cluster:
         fill_log(node)
-        canary, flow = Canary(node.mqtt), Flow(node)
-        try:
+        with contextlib.closing(Canary(node.mqtt)) as canary, contextlib.ExitStack() as beside:
+            load = beside.enter_context(Load([node], online_s=2))
             time.sleep(2)
             before = memory(node)
             (Path(f"/proc/{node.process.pid}") / "clear_refs").write_text("5")
@@ -129,14 +132,10 @@ def fuzz(magpie, seed, seconds):
                     check(late < 2, f"the canary waited {sung['p99_ms']} ms, for the second time\n{last_of(lanes)}")
                     worst = {name: max(worst[name], sung[name] or 0) for name in worst}
             peak = memory(node, "VmHWM") - before
-            told = flow.end()
-            flow.stop()
+            beside.close()
             behind = left_behind(node)
             wait_until("the connections are gone", 30, lambda: node.status()["connections"] <= 1)
             check("panicked" not in node.log.read_text(errors="replace"), f"a panic:\n{node.log_tail()}\n{last_of(lanes)}")
-        finally:
-            flow.stop()
-            canary.close()
         check(peak <= GROWS_MIB or seconds > 120 and peak - at_half <= GROWS_MIB / 4, f"grew by {peak:.1f} MiB, {at_half:.1f} of them in the first half, more than {GROWS_MIB}; {left_behind(node)}")
         for lane in lanes:
             if lane.error:
@@ -145,15 +144,12 @@ def fuzz(magpie, seed, seconds):
     late = " (over the aim of 250 ms)" if worst["p99_ms"] > CANARY_P99_AIM_MS else ""
     return (f"{sum(lane.count for lane in lanes)} conversations, {sum(lane.bytes for lane in lanes) / 1e6:.1f} MB, "
             f"{sum(lane.greeted for lane in lanes)} let in; grew by {peak:.1f} MiB, {at_half:.1f} of them in the first half (bound {GROWS_MIB}); "
-            f"canary p99 {worst['p99_ms']} ms{late}, worst {worst['max_ms']} ms; {told}; {behind}")
+            f"canary p99 {worst['p99_ms']} ms{late}, worst {worst['max_ms']} ms; {load.summary()}; {behind}")
 
 
 def memory(node, field="VmRSS"):
     """In MiB."""
-    for line in Path(f"/proc/{node.process.pid}/status").read_text().splitlines():
-        if line.startswith(field + ":"):
-            return int(line.split()[1]) / 1024
-    raise Failure("the node has ended")
+    return node.memory_bytes(field) / 2**20
 
 
 def left_behind(node):
@@ -166,7 +162,7 @@ def left_behind(node):
 
 def fill_log(node):
     """With messages of which nobody wants any."""
-    writer, payload = connected(node.mqtt, "filler"), b"x" * 10_000
+    writer, payload = Client(node.mqtt, "filler"), b"x" * 10_000
     for start in range(0, LOG_FILLED_BYTES // 10_000, 100):
         writer.send(b"".join(publish(f"filled/{number}", payload, 1, number + 1) for number in range(100)))
         for _ in range(100):
@@ -270,72 +266,6 @@ class Lane:
 
 UPGRADE = (f"GET {PATH} HTTP/1.1\r\nHost: 127.0.0.1\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n"
            "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Protocol: mqtt\r\n\r\n").encode()
-
-
-class Flow:
-    """Messages of QoS 1 to a session that sleeps every now and then."""
-
-    def __init__(self, node):
-        self.node, self.running = node, True
-        self.acknowledged, self.got, self.error = set(), [], None
-        self.reader = threading.Thread(target=self._guard, args=(self._read,), daemon=True)
-        self.subscribed = threading.Event()
-        self.reader.start()
-        check(self.subscribed.wait(20), f"no SUBACK: {self.error}")
-        self.writer = Patient("flow-writer", [node.mqtt], [], 5)
-        self.publisher = threading.Thread(target=self._guard, args=(self._write,), daemon=True)
-        self.publisher.start()
-
-    def _guard(self, function):
-        try:
-            function()
-        except Exception as error:  # noqa: BLE001 - told in end()
-            self.error = error
-
-    def _write(self):
-        number = 0
-        while self.running:
-            number += 1
-            self.writer.publish("flow/x", str(number).encode())
-            self.acknowledged.add(number)
-            time.sleep(0.005)
-
-    def _read(self):
-        while self.running or not self.acknowledged <= set(self.got):
-            raw = connected(self.node.mqtt, "flow-reader", clean=False, properties=packets.session_expiry(3600))
-            if not self.subscribed.is_set():
-                raw.send(subscribe(["flow/x"], qos=2))
-                raw.expect(SUBACK)
-                self.subscribed.set()
-            until = time.monotonic() + 2
-            while time.monotonic() < until:
-                try:
-                    first, body = raw.take(max(until - time.monotonic(), 0.001))
-                except TimeoutError:
-                    break
-                if first >> 4 == PUBLISH and first >> 1 & 3:
-                    end = 2 + int.from_bytes(body[:2])
-                    self.got.append(int(body[end + 3:]))
-                    raw.send(packets.acknowledge(packets.PUBACK if first >> 1 & 3 == 1 else PUBREC, int.from_bytes(body[end:end + 2])))
-                elif first >> 4 == PUBREL:
-                    raw.send(packets.acknowledge(packets.PUBCOMP, int.from_bytes(body[:2])))
-            raw.close()
-            time.sleep(0.3 if self.running else 0)
-
-    def end(self):
-        """Waits until all that was acknowledged is there."""
-        self.running = False
-        self.publisher.join(60)
-        self.reader.join(60)
-        check(not self.error, f"beside it: {self.error!r}")
-        missing = self.acknowledged - set(self.got)
-        check(not missing, f"{len(missing)} of {len(self.acknowledged)} acknowledged messages are lost, such as {sorted(missing)[:5]}")
-        return f"{len(self.acknowledged)} acknowledged beside it, all there"
-
-    def stop(self):
-        self.running = False
-        self.writer.stopping.set()
-        self.writer.lost.set()
 
 
 # --- valid packets

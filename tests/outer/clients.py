@@ -11,7 +11,6 @@ import queue
 import socket
 import subprocess
 import threading
-import time
 from collections import namedtuple
 from pathlib import Path
 
@@ -88,14 +87,13 @@ class Paho(Received):
     """A paho client that does not reconnect by itself."""
 
     def __init__(self, port, version, client_id="", window=20, connect_properties=None, keepalive=30, clean=True,
-                 on_message=None, on_end=None, host="127.0.0.1", user=None):
+                 host="127.0.0.1", user=None):
         super().__init__()
         self.version = version
         self.answers = {}
         self.answered = threading.Condition()
         self.connack = None
         self.end = None
-        self.on_end = on_end
         protocol = paho.MQTTv5 if version == 5 else paho.MQTTv311
         session = {} if version == 5 else {"clean_session": clean or not client_id}
         door = Door.of(port)
@@ -113,8 +111,7 @@ class Paho(Received):
             self.paho.tls_set(ca_certs=str(door.ca))
         if door.is_websocket:
             self.paho.ws_set_options(PATH)
-        handle = on_message or self.add
-        self.paho.on_message = lambda _c, _u, m: handle(
+        self.paho.on_message = lambda _c, _u, m: self.add(
             Message(m.topic, m.payload, m.qos, m.retain, getattr(m, "properties", None)))
         extra = {"clean_start": clean, "properties": connect_properties} if version == 5 else {}
         self.paho.connect(host, int(door), keepalive=keepalive, **extra)
@@ -133,8 +130,6 @@ class Paho(Received):
         # paho tells twice: of the server's DISCONNECT, and of the end of the network connection.
         if self.end is None:
             self._change(lambda: setattr(self, "end", code if self.paho.reason is None else self.paho.reason))
-        if self.on_end:
-            self.on_end(code)
 
     def _answer(self, key, value):
         self._change(lambda: self.answers.__setitem__(key, value))
@@ -193,7 +188,6 @@ class Paho(Received):
         return self.end
 
     def close(self):
-        self.on_end = None
         self.paho.disconnect()
         self.paho.loop_stop()
 
@@ -312,101 +306,3 @@ class MqttJsClient(Received):
 
     def close(self):
         self.owner.call(do="end", client=self.name)
-
-
-class Patient:
-    """A paho client that comes back by itself, subscribes again, and remembers when it was there for what.
-
-    `intervals` holds (since, until) in monotonic seconds: from the SUBACK to the end of the connection.
-    """
-
-    def __init__(self, name, ports, filters, version=5, on_message=None, window=20, user=None):
-        self.name, self.ports, self.filters, self.version, self.window, self.user = name, ports, filters, version, window, user
-        self.on_message = on_message
-        self.intervals = []
-        self.since = None
-        self.current = None
-        self.connects = 0
-        self.last_error = None
-        self.stopping = threading.Event()
-        self.lost = threading.Event()
-        self.there = threading.Event()
-        self.lock = threading.Lock()
-        self.thread = threading.Thread(target=self._keep, daemon=True)
-        self.thread.start()
-
-    def _keep(self):
-        for attempt in itertools.count():
-            if self.stopping.is_set():
-                return
-            try:
-                self.lost.clear()
-                client = Paho(self.ports[attempt % len(self.ports)], self.version, self.name, window=self.window,
-                              on_message=self._message, on_end=self._ended, keepalive=5, user=self.user)
-                try:
-                    if self.filters:
-                        codes = client.subscribe(*[(name, 1) for name in self.filters])
-                        check(all(code < 0x80 for code in codes), f"SUBACK {codes}")
-                except Exception:
-                    client.close()
-                    raise
-                with self.lock:
-                    self.current = client
-                    self.connects += 1
-                    self.since = time.monotonic()
-                self.there.set()
-            except (OSError, Failure) as error:
-                self.last_error = error
-                self.stopping.wait(0.2)
-                continue
-            self.lost.wait()
-            self._close_interval()
-            client.close()
-
-    def _message(self, message):
-        if self.on_message:
-            self.on_message(self, message, time.monotonic())
-
-    def _ended(self, _code):
-        self._close_interval()
-        self.lost.set()
-
-    def _close_interval(self):
-        with self.lock:
-            self.there.clear()
-            self.current = None
-            if self.since is not None:
-                self.intervals.append((self.since, time.monotonic()))
-                self.since = None
-
-    def all_intervals(self):
-        """Also the one that has not ended."""
-        with self.lock:
-            return [*self.intervals, *([] if self.since is None else [(self.since, float("inf"))])]
-
-    def was_there(self, since, until):
-        """Whether it was subscribed without interruption all this time."""
-        return any(begin <= since and until <= end for begin, end in self.all_intervals())
-
-    def publish(self, topic, payload, seconds=60):
-        """Publishes at QoS 1 until it is acknowledged, over as many connections as it takes; answers how often it was sent."""
-        deadline = time.monotonic() + seconds
-        for tries in itertools.count(1):
-            check(time.monotonic() < deadline, f"{self.name}: not acknowledged within {seconds} s ({self.last_error})")
-            self.there.wait(1)
-            client = self.current
-            if client is None:
-                continue
-            try:
-                code = client.outcome(client.send(topic, payload, 1), 15)
-                if code < 0x80:
-                    return tries
-                self.last_error = f"PUBACK {code:#x}"
-            except (Failure, ValueError) as error:
-                self.last_error = error
-            time.sleep(0.05)
-
-    def close(self):
-        self.stopping.set()
-        self.lost.set()
-        self.thread.join(10)

@@ -8,6 +8,7 @@ import os
 import shutil
 import subprocess
 
+from kit.programs import run
 from report import check
 
 IMAGE_BYTES = 3 << 30
@@ -39,14 +40,14 @@ class Disk:
         self.mount_point.mkdir()
         with self._image().open("wb") as image:
             image.truncate(image_bytes)
-        run("mkfs.ext4", "-q", "-F", "-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard", str(self._image()))
+        run(["mkfs.ext4", "-q", "-F", "-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard", str(self._image())])
         self._mount()
 
     def _image(self):
         return self.home / f"{self.node.name}-{self.life}.img"
 
     def _mount(self):
-        run("mount", "-o", OPTIONS, str(self._image()), str(self.mount_point))
+        run(["mount", "-o", OPTIONS, str(self._image()), str(self.mount_point)])
 
     def write_canary(self):
         """A file that nobody syncs: it must not outlive the loss of power."""
@@ -57,11 +58,11 @@ class Disk:
         """The disk as it would be found now. The process has to stand still."""
         old = self._image()
         self.life += 1
-        run("cp", "--sparse=always", str(old), str(self._image()))
+        run(["cp", "--sparse=always", str(old), str(self._image())])
 
     def replace(self):
         """Mounts the copy in place of the disk. The process has to be gone. Answers how much of the canary is left, in bytes."""
-        run("umount", str(self.mount_point))
+        run(["umount", str(self.mount_point)])
         self._mount()
         (self.home / f"{self.node.name}-{self.life - 1}.img").unlink()
         canary = self.mount_point / CANARY
@@ -95,8 +96,3 @@ class Disks:
     def __exit__(self, kind, error, trace):
         for disk in self.by_node.values():
             disk.remove()
-
-
-def run(*command):
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    check(done.returncode == 0, f"{' '.join(command)}: {done.stderr.strip()}")

@@ -8,8 +8,6 @@ import ssl
 import struct
 import subprocess
 
-from nodes import Cluster, free_ports
-
 TRANSPORTS = ("tcp", "tls", "ws", "wss")
 PATH = "/mqtt"
 FLAGS = {"tls": "--mqtts-listen", "ws": "--ws-listen", "wss": "--wss-listen"}
@@ -114,42 +112,6 @@ class WebSocket:
 
     def close(self):
         self.socket.close()
-
-
-class Doors:
-    """Nodes of which each listens on every transport, with a certificate made for them; one of the transports is looked at."""
-
-    def __init__(self, magpie, transports=TRANSPORTS[1:], count=3, defaults=()):
-        self.cluster = Cluster(magpie, count, defaults=defaults)
-        self.doors = {"tcp": [Door(node.mqtt) for node in self.cluster.nodes]}
-        self.mqtt = self.doors["tcp"]
-        if not transports:
-            return
-        home = self.cluster.home
-        self.ca = make_certificate(home)
-        base = free_ports(len(transports) * len(self.cluster.nodes))
-        for number, transport in enumerate(transports):
-            ports = [base + number * len(self.cluster.nodes) + at for at in range(len(self.cluster.nodes))]
-            self.doors[transport] = [Door(port, transport, self.ca) for port in ports]
-            for node, port in zip(self.cluster.nodes, ports):
-                node.arguments += [FLAGS[transport], f"127.0.0.1:{port}"]
-        for node in self.cluster.nodes:
-            node.arguments += ["--tls-cert", str(home / "server.pem"), "--tls-key", str(home / "server.key")]
-
-    def through(self, transport):
-        """From here on, `mqtt` are the doors of this transport."""
-        self.mqtt = self.doors[transport]
-        return self
-
-    def stop(self):
-        return max(node.stop() for node in self.cluster.nodes)
-
-    def __enter__(self):
-        self.cluster.__enter__()
-        return self
-
-    def __exit__(self, *error):
-        self.cluster.__exit__(*error)
 
 
 def make_certificate(home):

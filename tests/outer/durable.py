@@ -21,8 +21,8 @@ from collections import Counter
 import disks
 import durable_faults
 from durable_rig import Rig, told
+from kit.cluster import Cluster
 from network import Network
-from nodes import Cluster
 from report import Failure, Suite, check, say
 
 KINDS = ("missing", "doubles", "order", "sessions", "retained", "wills")

@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 
 from clients import Paho
-from nodes import READY_WITHIN_S
+from kit.cluster import READY_WITHIN_S
 from report import Failure, check, wait_until
 
 

@@ -12,20 +12,19 @@ and with the packet id that it began with, at QoS 1 at least once.
 """
 
 import argparse
-import os
 import signal
 import struct
 import sys
 import time
-from collections import Counter
-from pathlib import Path
 
-from nodes import Cluster
+import packets
+from kit.cluster import Cluster, partition_of
+from kit.mqtt.blocking import Client
+from packets import PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL, UNSUBACK, Closed
 from report import Failure, Suite, check, say, wait_until
-from wire_client import PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL, SUBACK, Lost, Wire
 
-PARTITIONS = 8
-VARIABLE = "FAILPOINTS_FILE"
+# The connection is gone, or an answer has not come in time.
+LOST = (Closed, TimeoutError)
 # First byte of the records that carry a step into a partition.
 ATTACH, DETACH, SUBSCRIBE_RECORD, BIND, RECEIVED, RELEASE = 6, 7, 8, 10, 11, 13
 BACK_WITHIN_S = 25
@@ -43,14 +42,7 @@ def main():
     arguments = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     suite = Suite("failpoints", arguments.seed)
-    if VARIABLE.encode() not in Path(arguments.magpie).read_bytes():
-        suite.step("a test build", check, False, f"{arguments.magpie} has no fail points: take a debug build")
-        return suite.end()
-    made = Cluster(arguments.magpie)
-    for node in made.nodes:
-        node.points = node.directory.with_suffix(".points")
-        node.environment[VARIABLE] = str(node.points)
-    with made as cluster:
+    with Cluster(arguments.magpie).with_fail_points() as cluster:
         field = Field(cluster, suite.random)
         for point in chosen(arguments, suite.random):
             suite.step(point.name, field.trial, point)
@@ -123,14 +115,8 @@ def points():
                 yield Point(flow, phase, step, "client")
 
 
-def leader_of(cluster, partition):
-    for _ in range(200):
-        for node in cluster.nodes:
-            for group in node.status()["groups"]:
-                if group["group"] == str(partition) and group["leading"]:
-                    return node
-        time.sleep(0.05)
-    raise Failure(f"partition {partition} has no leader")
+def session(node, client_id, clean=False):
+    return Client(node.mqtt, client_id, 4, seconds=12, clean=clean)
 
 
 class Field:
@@ -177,16 +163,15 @@ class Trial:
         """Chooses the client's node and the one that dies, and makes the sessions."""
         nodes, point = self.cluster.nodes, self.point
         if point.place == "leader":
-            leader = leader_of(self.cluster, point.about.partition(self))
+            leader = self.cluster.leader_of(point.about.partition(self))
             self.node = self.field.random.choice([node for node in nodes if (node is not leader) == point.leader_elsewhere])
         else:
             leader = None
             self.node = self.field.random.choice(nodes)
         self.victim = leader or self.node
         # Known before the fault, and offline.
-        first = Wire(self.node, self.observer)
-        first.subscribe(self.topic)
-        first.expect(SUBACK)
+        first = session(self.node, self.observer)
+        first.subscribe(self.topic, qos=2)
         first.disconnect()
 
     def at(self, phase):
@@ -196,13 +181,10 @@ class Trial:
         self.armed = True
         if self.point.step.startswith("kill"):
             return
-        if self.point.place == "leader" and leader_of(self.cluster, self.point.about.partition(self)) is not self.victim:
+        if self.point.place == "leader" and self.cluster.leader_of(self.point.about.partition(self)) is not self.victim:
             raise NotHit("the leader has moved")
         about = self.point.about.about(self) if self.point.about else self.about()
-        line = f"{self.point.step} {about.hex()} 1 kill\n"
-        staged = self.victim.points.with_suffix(".staged")
-        staged.write_text(line)
-        staged.rename(self.victim.points)
+        self.victim.arm(f"{self.point.step} {about.hex()} 1 kill")
         # The nodes look every 2 ms.
         time.sleep(0.03)
 
@@ -220,9 +202,8 @@ class Trial:
         """The victim is dead, by the point."""
         self.wait_dead()
         check(self.victim.process.returncode == -signal.SIGKILL, f"{self.victim.name} ended with {self.victim.process.returncode}")
-        mark = self.victim.points.with_name(self.victim.points.name + ".hit")
         if not self.point.step.startswith("kill"):
-            check(mark.exists() and self.point.step in mark.read_text(), f"{self.point.step} was not hit")
+            check(self.point.step in self.victim.hit_point(), f"{self.point.step} was not hit")
 
     def wait_dead(self):
         try:
@@ -230,7 +211,7 @@ class Trial:
         except Failure as error:
             raise NotHit(f"{self.victim.name} did not come to {self.point.step}") from error
 
-    def connect(self, expected=True):
+    def connect(self):
         """On some node that is alive, another one than before if there is one; as long as it takes."""
         until = time.monotonic() + BACK_WITHIN_S
         while True:
@@ -238,13 +219,13 @@ class Trial:
             nodes = [node for node in nodes if node is not self.node] or nodes
             self.node = self.field.random.choice(nodes)
             try:
-                self.wire = Wire(self.node, self.client)
-            except Lost:
+                self.wire = session(self.node, self.client)
+            except LOST:
                 check(time.monotonic() < until, f"{self.client} cannot come back within {BACK_WITHIN_S} s")
                 time.sleep(0.1)
                 continue
             self.lost += 1
-            check(expected is None or self.wire.present == expected, f"session present {self.wire.present}, not {expected}")
+            check(self.wire.connack.is_session_present, "session present 0")
             return
 
     def run(self):
@@ -253,7 +234,7 @@ class Trial:
         while True:
             try:
                 return self.go_on()
-            except Lost:
+            except LOST:
                 check(time.monotonic() < until, "the flow does not come to its end")
                 self.wire.close()
                 self.connect()
@@ -271,8 +252,7 @@ class Trial:
         if self.wire:
             self.wire.close()
         for node in self.cluster.nodes:
-            for left in (node.points, node.points.with_name(node.points.name + ".hit")):
-                left.unlink(missing_ok=True)
+            node.disarm()
             if node.process.poll() is not None:
                 node.start()
 
@@ -295,7 +275,7 @@ class InboundQos2(Trial):
 
     def prepare(self):
         super().prepare()
-        self.wire = Wire(self.node, self.client)
+        self.wire = session(self.node, self.client)
         self.state, self.sent = "publish", False
         self.payloads = [b"first", b"second"]
         self.turn = 0
@@ -305,13 +285,13 @@ class InboundQos2(Trial):
             if self.state == "publish":
                 self.at("publish")
                 dup, self.sent = self.sent, True
-                self.wire.publish(self.topic, self.payloads[self.turn], 2, self.packet_id, dup)
-                check(self.wire.expect(PUBREC).packet_id == self.packet_id, "PUBREC for another packet id")
+                self.wire.send(packets.publish(self.topic, self.payloads[self.turn], 2, self.packet_id, 4, dup=dup))
+                check(self.wire.require(PUBREC).packet_id == self.packet_id, "PUBREC for another packet id")
                 self.state = "release"
                 self.came("publish")
             self.at("release")
-            self.wire.acknowledge(PUBREL, self.packet_id)
-            check(self.wire.expect(PUBCOMP).packet_id == self.packet_id, "PUBCOMP for another packet id")
+            self.wire.send(packets.acknowledge(PUBREL, self.packet_id))
+            check(self.wire.require(PUBCOMP).packet_id == self.packet_id, "PUBCOMP for another packet id")
             self.state, self.sent = "publish", False
             self.turn += 1
             self.came("release")
@@ -327,7 +307,7 @@ class InboundQos1(Trial):
 
     def prepare(self):
         super().prepare()
-        self.wire = Wire(self.node, self.client)
+        self.wire = session(self.node, self.client)
         self.payloads = [b"first", b"second"]
         self.turn, self.sent = 0, False
 
@@ -335,8 +315,8 @@ class InboundQos1(Trial):
         while self.turn < len(self.payloads):
             self.at("publish")
             dup, self.sent = self.sent, True
-            self.wire.publish(self.topic, self.payloads[self.turn], 1, self.turn + 1, dup)
-            check(self.wire.expect(PUBACK).packet_id == self.turn + 1, "PUBACK for another packet id")
+            self.wire.send(packets.publish(self.topic, self.payloads[self.turn], 1, self.turn + 1, 4, dup=dup))
+            check(self.wire.require(PUBACK).packet_id == self.turn + 1, "PUBACK for another packet id")
             self.turn, self.sent = self.turn + 1, False
             self.came("publish")
 
@@ -352,9 +332,8 @@ class Outbound(Trial):
 
     def prepare(self):
         super().prepare()
-        self.wire = Wire(self.node, self.client)
-        self.wire.subscribe(self.topic, self.qos)
-        self.wire.expect(SUBACK)
+        self.wire = session(self.node, self.client)
+        self.wire.subscribe(self.topic, qos=self.qos)
         self.receiver = Receiver(self, self.client, self.wire)
         self.published = False
 
@@ -366,17 +345,17 @@ class Outbound(Trial):
         until = time.monotonic() + 2 * BACK_WITHIN_S
         while True:
             try:
-                wire = wire or Wire(other, name)
+                wire = wire or session(other, name)
                 if not acknowledged:
                     dup, sent = sent, True
-                    wire.publish(self.topic, payload, self.qos, 1, dup)
-                    wire.expect(PUBACK if self.qos == 1 else PUBREC)
+                    wire.send(packets.publish(self.topic, payload, self.qos, 1, 4, dup=dup))
+                    wire.require(PUBACK if self.qos == 1 else PUBREC)
                     acknowledged = True
                 if self.qos == 2:
-                    wire.acknowledge(PUBREL, 1)
-                    wire.expect(PUBCOMP)
+                    wire.send(packets.acknowledge(PUBREL, 1))
+                    wire.require(PUBCOMP)
                 return wire.disconnect()
-            except Lost:
+            except LOST:
                 check(time.monotonic() < until, "the publisher does not get through")
                 time.sleep(0.1)
                 wire = None
@@ -397,7 +376,7 @@ class Outbound(Trial):
                 self.wait_dead()
 
     def verify(self):
-        if self.wire.node.process.poll() is not None:
+        if self.node.process.poll() is not None:
             self.wire.close()
             self.connect()
             self.receiver.wire = self.wire
@@ -416,7 +395,7 @@ class Outbound(Trial):
         while True:
             try:
                 return self.receiver.until(done)
-            except Lost:
+            except LOST:
                 self.wire.close()
                 self.connect()
                 self.receiver.wire = self.wire
@@ -456,7 +435,7 @@ class Connecting(Outbound):
             self.published = True
             self.publish(b"first")
             # In flight, under its packet id, and known as sent.
-            packet = self.wire.expect(PUBLISH)
+            packet = self.wire.require(PUBLISH)
             check(packet.payload == b"first" and not packet.dup, f"{packet}")
             self.receiver.note(packet)
             if self.keeps_open:
@@ -479,9 +458,9 @@ class Connecting(Outbound):
         else:
             self.node = self.victim
         try:
-            self.wire = Wire(self.node, self.client)
-            check(self.wire.present, "session present 0")
-        except Lost:
+            self.wire = session(self.node, self.client)
+            check(self.wire.connack.is_session_present, "session present 0")
+        except LOST:
             self.connect()
 
 
@@ -507,9 +486,9 @@ class TakingOver(Connecting):
             others = [node for node in self.cluster.nodes if node not in (self.node, self.victim)]
             self.node = self.field.random.choice(others)
             try:
-                self.wire = Wire(self.node, self.client)
-                check(self.wire.present, "session present 0")
-            except Lost:
+                self.wire = session(self.node, self.client)
+                check(self.wire.connack.is_session_present, "session present 0")
+            except LOST:
                 self.connect()
         else:
             super().reconnect()
@@ -523,15 +502,14 @@ class Subscribing(Outbound):
 
     def prepare(self):
         Trial.prepare(self)
-        self.wire = Wire(self.node, self.client)
+        self.wire = session(self.node, self.client)
         self.receiver = Receiver(self, self.client, self.wire)
         self.published = self.subscribed = False
 
     def go_on(self):
         if not self.subscribed:
             self.at("subscribe")
-            self.wire.subscribe(self.topic)
-            self.wire.expect(SUBACK)
+            self.wire.subscribe(self.topic, qos=2)
             self.subscribed = True
             self.came("subscribe")
         super().go_on()
@@ -585,11 +563,11 @@ class Receiver:
         try:
             if self.wire is None:
                 nodes = [node for node in self.trial.cluster.nodes if node.process.poll() is None]
-                self.wire = Wire(self.trial.field.random.choice(nodes), self.client)
-            self.take(self.wire.take(seconds))
+                self.wire = session(self.trial.field.random.choice(nodes), self.client)
+            self.take(self.wire.receive(seconds=seconds))
         except TimeoutError:
             pass
-        except Lost:
+        except Closed:
             if not self.own:
                 raise
             self.wire = None
@@ -603,7 +581,7 @@ class Receiver:
                 self.trial.came("deliver")
                 self.leave()
                 self.trial.at("received")
-            self.wire.acknowledge(PUBACK if packet.qos == 1 else PUBREC, packet.packet_id)
+            self.wire.answer(packet)
             if mine and packet.qos == 1:
                 self.trial.came("received")
         elif packet.kind == PUBREL:
@@ -611,7 +589,7 @@ class Receiver:
             if mine:
                 self.trial.came("received")
                 self.trial.at("complete")
-            self.wire.acknowledge(PUBCOMP, packet.packet_id)
+            self.wire.answer(packet)
             if mine:
                 self.trial.came("complete")
         else:
@@ -623,7 +601,7 @@ class Receiver:
         if trial.point.phase == "leave" and not trial.armed:
             trial.at("leave")
             self.wire.disconnect()
-            raise Lost("took leave")
+            raise Closed("took leave")
 
 
 class Handover:
@@ -652,26 +630,26 @@ class Handover:
     def try_once(self, field):
         client, topic = f"client-{field.number:03}", f"topic/{field.number:03}"
         old, new = field.random.sample(field.cluster.nodes, 2)
-        wire = Wire(old, client)
-        wire.subscribe(topic, self.qos)
-        wire.expect(SUBACK)
+        wire = session(old, client)
+        wire.subscribe(topic, qos=self.qos)
         # The first one is completed, so that the ids do not begin with 1.
         payloads = [b"zero", b"one", b"two", b"three"]
         came = {}
-        publisher = Wire(new, f"publisher-{client}", clean=True)
+        publisher = session(new, f"publisher-{client}", clean=True)
         for number, payload in enumerate(payloads):
-            publish(publisher, topic, payload, self.qos, number + 1)
-            packet = wire.expect(PUBLISH)
+            publisher.publish_fully(topic, payload, self.qos, number + 1)
+            packet = wire.require(PUBLISH)
             check(packet.payload == payload and not packet.dup, f"{packet} in place of {payload}")
             came[payload] = packet.packet_id
             if payload == b"zero":
                 self.complete(wire, packet.packet_id)
             elif self.is_received:
-                wire.acknowledge(PUBREC, packet.packet_id)
-                wire.expect(PUBREL)
+                wire.answer(packet)
+                wire.require(PUBREL)
         publisher.disconnect()
         if self.unsubscribes:
-            wire.unsubscribe(topic)
+            wire.send(packets.unsubscribe([topic], 2, 4))
+            wire.require(UNSUBACK)
         if self.way == "drain":
             old.stop()
         elif self.way == "kill -9":
@@ -682,14 +660,17 @@ class Handover:
         try:
             again = patient(new, client)
             self.connected_after = time.monotonic() - began
-            check(again.present, "session present 0")
+            check(again.connack.is_session_present, "session present 0")
             for payload in payloads[1:]:
-                packet = again.expect(PUBREL if self.is_received else PUBLISH, besides=self.completed_again(came[b"zero"]))
-                expected = (None, came[payload], None) if self.is_received else (payload, came[payload], True)
-                check((packet.payload, packet.packet_id, packet.dup) == expected, f"{packet}, expected was {expected}")
+                packet = again.receive(seconds=12)
+                if (packet.kind, packet.packet_id) == (PUBREL, self.completed_again(came[b"zero"])):
+                    again.answer(packet)
+                    packet = again.receive(seconds=12)
+                expected = (PUBREL, b"", came[payload], False) if self.is_received else (PUBLISH, payload, came[payload], True)
+                check((packet.kind, packet.payload, packet.packet_id, packet.dup) == expected, f"{packet}, expected was {expected}")
             for payload in payloads[1:]:
                 if self.is_received:
-                    again.acknowledge(PUBCOMP, came[payload])
+                    again.send(packets.acknowledge(PUBCOMP, came[payload]))
                 else:
                     self.complete(again, came[payload])
             again.disconnect()
@@ -704,19 +685,19 @@ class Handover:
 
     def complete(self, wire, packet_id):
         if self.qos == 1:
-            return wire.acknowledge(PUBACK, packet_id)
-        wire.acknowledge(PUBREC, packet_id)
-        check(wire.expect(PUBREL).packet_id == packet_id, "PUBREL for another packet id")
-        wire.acknowledge(PUBCOMP, packet_id)
+            return wire.send(packets.acknowledge(PUBACK, packet_id))
+        wire.send(packets.acknowledge(PUBREC, packet_id))
+        check(wire.require(PUBREL).packet_id == packet_id, "PUBREL for another packet id")
+        wire.send(packets.acknowledge(PUBCOMP, packet_id))
 
 
 def patient(node, client):
-    """As `Wire`, while the others elect leaders."""
+    """As `session`, while the others elect leaders."""
     until = time.monotonic() + BACK_WITHIN_S
     while True:
         try:
-            return Wire(node, client)
-        except Lost:
+            return session(node, client)
+        except LOST:
             check(time.monotonic() < until, f"{client} is not let in")
             time.sleep(0.1)
 
@@ -733,51 +714,33 @@ def handovers():
         yield Handover(1, way, unsubscribes=True)
 
 
-def publish(wire, topic, payload, qos, packet_id):
-    """To the end."""
-    wire.publish(topic, payload, qos, packet_id)
-    wire.expect(PUBACK if qos == 1 else PUBREC)
-    if qos == 2:
-        wire.acknowledge(PUBREL, packet_id)
-        wire.expect(PUBCOMP)
-
-
 def reuse(field):
     """The first message was taken and its PUBREC did not come. In a new session, on another node, its packet id is another message's."""
     field.cluster.wait_ready()
     field.number += 1
     client, topic = f"client-{field.number:03}", f"topic/{field.number:03}"
     node, *others = field.random.sample(field.cluster.nodes, 3)
-    observer = Wire(others[0], f"observer-{client}")
-    observer.subscribe(topic)
-    observer.expect(SUBACK)
-    first = Wire(node, client)
-    first.publish(topic, b"first", 2, 9)
-    packet = observer.expect(PUBLISH)
+    observer = session(others[0], f"observer-{client}")
+    observer.subscribe(topic, qos=2)
+    first = session(node, client)
+    first.send(packets.publish(topic, b"first", 2, 9, 4))
+    packet = observer.require(PUBLISH)
     check(packet.payload == b"first", f"{packet}")
     # PUBREC is on its way, and nobody reads it.
     first.close()
-    begun = Wire(others[1], client, clean=True)
+    begun = session(others[1], client, clean=True)
     begun.disconnect()
-    second = Wire(others[1], client)
-    check(not second.present, "session present 1 after a clean one")
-    publish(second, topic, b"second", 2, 9)
-    packet = observer.expect(PUBLISH)
+    second = session(others[1], client)
+    check(not second.connack.is_session_present, "session present 1 after a clean one")
+    second.publish_fully(topic, b"second", 2, 9)
+    packet = observer.require(PUBLISH)
     check(packet.payload == b"second", f"{packet} in place of the second message")
     # The same id once more, after its release.
-    publish(second, topic, b"third", 2, 9)
-    packet = observer.expect(PUBLISH)
+    second.publish_fully(topic, b"third", 2, 9)
+    packet = observer.require(PUBLISH)
     check(packet.payload == b"third", f"{packet} in place of the third message")
     second.disconnect()
     observer.close()
-
-
-def partition_of(key):
-    """As the nodes do it."""
-    value = 0xCBF29CE484222325
-    for byte in key.encode():
-        value = (value ^ byte) * 0x100000001B3 % (1 << 64)
-    return ((value ^ value >> 32) * 0x9E3779B97F4A7C15 % (1 << 64) >> 32) % PARTITIONS
 
 
 if __name__ == "__main__":

@@ -9,16 +9,18 @@ Over TCP on the nodes of `magpie dev`. Over WebSocket, MQTT.js in headless Chrom
 import argparse
 import contextlib
 import signal
-import struct
 import sys
 import time
 from collections import Counter
+from types import SimpleNamespace
 
 from paho.mqtt.subscribeoptions import SubscribeOptions
 
+import packets
 from clients import ANSWER_S, MosquittoSub, MqttJs, Paho, mosquitto_pub, properties
-from doors import TRANSPORTS, Door, Doors
-from nodes import CALM, Dev
+from doors import TRANSPORTS, Door
+from kit.cluster import CALM, Cluster
+from kit.dev import developing
 from report import Failure, Suite, check, wait_until
 
 QOS = (0, 1, 2)
@@ -42,26 +44,18 @@ def main():
     transports = arguments.transports.split(",")
     suite = Suite("interop", arguments.seed)
     if "tcp" in transports:
-        dev = Dev(arguments.magpie, {} if arguments.long else CALM)
-        if not suite.step("magpie dev starts three nodes", lambda: dev.__enter__() and None):
-            return suite.end()
-        try:
+        with developing(arguments.magpie, {} if arguments.long else CALM) as dev:
             steps(suite, dev, "", arguments.only, arguments.long)
             suite.step("magpie dev stops cleanly", lambda: f"{dev.stop():.1f} s")
-        finally:
-            dev.__exit__(None, None, None)
     others = [transport for transport in transports if transport != "tcp"]
     if others:
-        doors = Doors(arguments.magpie, others, defaults=CALM)
-        if not suite.step(f"three nodes start, with {', '.join(others)}", lambda: doors.__enter__() and None):
-            return suite.end()
-        try:
+        cluster = Cluster(arguments.magpie, defaults=CALM)
+        doors = {transport: cluster.listen(transport) for transport in ("tcp", *others)}
+        with cluster:
             for transport in others:
-                steps(suite, doors.through(transport), f"{transport}: ", arguments.only, arguments.long)
-            suite.step("one client on each transport", mixed, doors, others)
-            suite.step("the nodes stop cleanly", lambda: f"{doors.stop():.1f} s")
-        finally:
-            doors.__exit__(None, None, None)
+                steps(suite, SimpleNamespace(mqtt=doors[transport]), f"{transport}: ", arguments.only, arguments.long)
+            suite.step("one client on each transport", mixed, doors)
+            suite.step("the nodes stop cleanly", lambda: f"{max(node.stop() for node in cluster.nodes):.1f} s")
     return suite.end()
 
 
@@ -214,9 +208,9 @@ def order_and_size(dev, chromium):
         js.close()
 
 
-def mixed(doors, transports):
+def mixed(doors):
     """Each client's messages reach the clients on all transports, on another node."""
-    clients = {transport: Paho(doors.doors[transport][number % 3], 5) for number, transport in enumerate(("tcp", *transports))}
+    clients = {transport: Paho(ports[number % 3], 5) for number, (transport, ports) in enumerate(doors.items())}
     for client in clients.values():
         client.subscribe(("mixed/+", 1))
     for transport, client in clients.items():
@@ -437,11 +431,9 @@ def will(dev):
     watcher = Paho(dev.mqtt[1], 5)
     watcher.subscribe(("wills/#", 1))
     # By hand, since a library would say goodbye.
-    variable = b"\x00\x04MQTT\x04" + bytes([0b0000_1110]) + struct.pack("!H", 30)
-    fields = b"".join(struct.pack("!H", len(f)) + f for f in (b"mortal", b"wills/mortal", b"gone"))
     for leave, expected in ((b"\xe0\x00", []), (b"", [b"gone"])):
         with contextlib.closing(Door.of(dev.mqtt[0]).open()) as mortal:
-            mortal.sendall(b"\x10" + bytes([len(variable + fields)]) + variable + fields)
+            mortal.sendall(packets.connect("mortal", 4, keep_alive_s=30, will=("wills/mortal", "gone", 1, False)))
             check(mortal.recv(4) == b"\x20\x02\x00\x00", "no CONNACK")
             mortal.sendall(leave)
         if expected:

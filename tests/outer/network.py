@@ -1,8 +1,10 @@
 """A network of namespaces on this machine: one for each node, and one with the bridge between them, where packets can be dropped."""
 
+import contextlib
 import os
 import subprocess
 
+from kit.programs import output, run
 from report import check
 
 
@@ -29,19 +31,19 @@ class Network:
         return self
 
     def _build(self):
-        run("ip", "netns", "add", self.hub)
+        run(["ip", "netns", "add", self.hub])
         self._in_hub("ip", "link", "add", "bridge", "type", "bridge")
         self._in_hub("ip", "link", "set", "bridge", "up")
-        run("ip", "link", "add", self.name, "type", "veth", "peer", "name", "clients", "netns", self.hub)
-        run("ip", "addr", "add", f"{self.net}.254/24", "dev", self.name)
-        run("ip", "link", "set", self.name, "up")
+        run(["ip", "link", "add", self.name, "type", "veth", "peer", "name", "clients", "netns", self.hub])
+        run(["ip", "addr", "add", f"{self.net}.254/24", "dev", self.name])
+        run(["ip", "link", "set", self.name, "up"])
         self._join_bridge("clients")
         for number, (host, namespace) in enumerate(zip(self.hosts, self.namespaces)):
-            run("ip", "netns", "add", namespace)
-            run("ip", "-n", namespace, "link", "add", "eth0", "type", "veth", "peer", "name", f"node{number + 1}", "netns", self.hub)
-            run("ip", "-n", namespace, "addr", "add", f"{host}/24", "dev", "eth0")
+            run(["ip", "netns", "add", namespace])
+            run(["ip", "-n", namespace, "link", "add", "eth0", "type", "veth", "peer", "name", f"node{number + 1}", "netns", self.hub])
+            run(["ip", "-n", namespace, "addr", "add", f"{host}/24", "dev", "eth0"])
             for device in ("lo", "eth0"):
-                run("ip", "-n", namespace, "link", "set", device, "up")
+                run(["ip", "-n", namespace, "link", "set", device, "up"])
             self._join_bridge(f"node{number + 1}")
         self._set_rules()
 
@@ -62,6 +64,16 @@ class Network:
     def heal(self):
         self.cuts.clear()
         self._set_rules()
+
+    @contextlib.contextmanager
+    def dropping(self, *matches):
+        """Drops the packets that match one of these expressions of nftables."""
+        rules = "\n".join(f"{match} drop" for match in matches)
+        self._in_hub("nft", "-f", "-", given=f"table bridge faults {{ chain dropping {{ type filter hook forward priority 0; policy accept;\n{rules}\n}}\n}}\n")
+        try:
+            yield
+        finally:
+            self._in_hub("nft", "delete", "table", "bridge", "faults")
 
     def counts(self):
         """Of each cut pair: how many packets were dropped, and how many passed, since the cut."""
@@ -101,12 +113,5 @@ class Network:
             }}
         """)
 
-    def _in_hub(self, *command, given=None):
-        return run("ip", "netns", "exec", self.hub, *command, given=given)
-
-
-def run(*command, given=None):
-    """What the command printed; fails with what it said."""
-    done = subprocess.run(command, input=given, capture_output=True, text=True, timeout=20, check=False)
-    check(done.returncode == 0, f"{' '.join(command)}: {done.stderr.strip()}")
-    return done.stdout
+    def _in_hub(self, *command, given=""):
+        return output(["ip", "netns", "exec", self.hub, *command], stdin=given)

@@ -204,14 +204,3 @@ def _end_of_first(stream):
         if stream[at] < 128:
             return at + 1 + length
     return len(stream)
-
-
-def connected(port, client_id, version=5, **options):
-    """A connection whose CONNECT was accepted."""
-    receive_buffer = options.pop("receive_buffer", None)
-    raw = Raw(port, connect(client_id, version, **options), receive_buffer=receive_buffer)
-    body = raw.expect(CONNACK)
-    if body[1]:
-        raw.close()
-        raise Closed(f"CONNACK {body[1]:#x}")
-    return raw

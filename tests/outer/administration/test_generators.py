@@ -9,7 +9,8 @@ import pytest
 
 from kit import programs
 from kit.api import Api
-from nodes import CALM, Dev
+from kit.cluster import CALM
+from kit.dev import developing
 
 TYPESCRIPT = """
 import createClient from 'openapi-fetch';
@@ -40,7 +41,7 @@ print(int(added.status_code), int(published.status_code), type(published.parsed)
 
 @pytest.fixture(scope="module")
 def api(magpie):
-    with Dev(magpie, CALM) as dev:
+    with developing(magpie, CALM) as dev:
         yield Api("127.0.0.1", dev.http[0])
 
 

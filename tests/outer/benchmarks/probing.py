@@ -3,43 +3,23 @@
 import os
 import re
 import subprocess
-import threading
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from kit.cluster import Node
-from kit.mqtt.blocking import Client
+from kit.load import Load
 from report import check
 
 PROBE_EVERY_S = 0.002
 
 
 def probed(node: Node, work: Callable[[], object]) -> str:
-    with ThreadPoolExecutor() as pool:
-        probing = pool.submit(probe, node.mqtt, stop := threading.Event())
-        try:
-            result = work()
-        finally:
-            stop.set()
-        return f"{result or 'no backup'}; PUBACK {latency(probing.result())}"
-
-
-def probe(port: int, stop: threading.Event) -> list[float]:
-    """Publishes to all partitions in turn until `stop`, and returns the sorted times to PUBACK in milliseconds."""
-    client = Client(port, "probe", 4, keep_alive_s=0)
-    times: list[float] = []
-    while not stop.wait(PROBE_EVERY_S):
-        started = time.monotonic()
-        client.publish(f"probe/{len(times) % 100}", b"x")
-        times.append((time.monotonic() - started) * 1000)
-    client.close()
-    return sorted(times)
-
-
-def latency(times: list[float]) -> str:
-    return f"p50 {times[len(times) // 2]:.1f} ms, p99 {times[len(times) * 99 // 100]:.1f} ms, max {times[-1]:.1f} ms ({len(times)} messages)"
+    with Load([node], PROBE_EVERY_S, has_subscriber=False) as load:
+        result = work()
+    times = sorted(1000 * wait for wait in load.waits_s)
+    latency = f"p50 {times[len(times) // 2]:.1f} ms, p99 {times[len(times) * 99 // 100]:.1f} ms, max {times[-1]:.1f} ms"
+    return f"{result or 'no backup'}; PUBACK {latency} ({len(times)} messages)"
 
 
 def peak_mib(pid: int) -> float:

@@ -20,7 +20,7 @@ import pytest
 
 import packets
 from kit.cluster import Cluster, Node
-from kit.mqtt.blocking import Client
+from kit.mqtt.blocking import Client, pipeline
 from report import wait_until
 
 pytestmark = pytest.mark.timeout(0)
@@ -37,7 +37,7 @@ def topic(session: int) -> bytes:
     return b"inbox/%05d" % session
 
 
-class Load:
+class Backlog:
     """Message number n is for the session n modulo their number, and its payload begins with n."""
 
     def __init__(self, nodes: list[Node], payload_bytes: int):
@@ -59,20 +59,17 @@ class Load:
         head = packets.publish(topic(0), bytes(self.payload_bytes), 1)[: -(len(topic(0)) + 3 + self.payload_bytes)]
         heads = [head + topic(session) for session in range(SESSIONS)]
         pack, rest = struct.Struct("!HxQ").pack, self.payload_bytes - 8
-        ports = [self.nodes[number % len(self.nodes)].mqtt for number in range(PUBLISHERS)]
-        in_flight = {Client(port, f"backend-{number}", keep_alive_s=0): 0 for number, port in enumerate(ports)}
-        clients, end = list(in_flight), self.sent + count
-        for turn, first in enumerate(range(self.sent, end, WINDOW)):
-            parts, connection = [], clients[turn % PUBLISHERS]
+        end = self.sent + count
+
+        def window(first: int) -> tuple[int, bytes]:
+            parts = []
             for packet_id, number in enumerate(range(first, min(first + WINDOW, end)), 1):
                 at = number * 7919 % MIB
                 parts += (heads[number % SESSIONS], pack(packet_id, number), self.noise[at : at + rest])
-            connection.await_acknowledgements(in_flight[connection])
-            connection.send(b"".join(parts), 60)
-            in_flight[connection] = len(parts) // 3
-        for connection, waiting in in_flight.items():
-            connection.await_acknowledgements(waiting)
-            connection.close()
+            return len(parts) // 3, b"".join(parts)
+
+        clients = [Client(self.nodes[number % len(self.nodes)].mqtt, f"backend-{number}", keep_alive_s=0) for number in range(PUBLISHERS)]
+        pipeline(clients, map(window, range(self.sent, end, WINDOW)))
         self.sent = end
 
     def drain(self, sessions: range) -> int:
@@ -140,7 +137,7 @@ def sampled(measure: Callable[[], float], every_s: float) -> Iterator[list[float
         thread.join()
 
 
-def churn(cluster: Cluster, load: Load, messages: int) -> None:
+def churn(cluster: Cluster, load: Backlog, messages: int) -> None:
     nodes, written = cluster.nodes, device_bytes(cluster.home)
     with sampled(lambda: max(map(disk_bytes, nodes)), 0.5) as disk:
         began = time.monotonic()
@@ -156,7 +153,7 @@ def churn(cluster: Cluster, load: Load, messages: int) -> None:
     print(f"CPU per message, sent and drained: {cpu / len(nodes) / (load.sent - messages) * 1e6:.0f} us")
 
 
-def restart(node: Node, load: Load) -> None:
+def restart(node: Node, load: Backlog) -> None:
     node.kill()
     began = time.monotonic()
     node.start()
@@ -208,7 +205,7 @@ def test_backlog(magpie, parameter):
     messages = parameter("queued_mib", 1000) * MIB // payload_bytes
     assert messages >= SESSIONS * ROUNDS, f"the backlog needs at least {SESSIONS * ROUNDS:,} messages"
     with Cluster(magpie, nodes) as cluster:
-        load = Load(cluster.nodes, payload_bytes)
+        load = Backlog(cluster.nodes, payload_bytes)
         churn(cluster, load, messages)
         restart(cluster.nodes[0], load)
         erase(cluster)

@@ -15,7 +15,7 @@ import packets
 from kit import programs
 from kit.chats import ask, device, take
 from kit.cluster import Cluster, Node, free_ports
-from kit.history import LOG_RETAIN_S, Load, evict, settle
+from kit.history import LOG_RETAIN_S, Filler, evict, settle
 
 pytestmark = pytest.mark.timeout(0)
 
@@ -52,7 +52,7 @@ def test_chat_list(magpie: Path, parameter) -> None:
 
 def chat_list(magpie: Path, messages: int) -> None:
     """Half of the chats have their only message before the load, and the others have 50 that are spread over it."""
-    load = Load(messages, 100)
+    load = Filler(messages, 100)
     quiet = [f"chat/g/{number * load.topics // 500:08}q" for number in range(CHATS // 2)]
     chats = quiet + [load.probe(number).decode() for number in range(0, load.probes, 2)]
     with Cluster(magpie, 1, settings={"cluster.log_retain": f"{LOG_RETAIN_S}s"}).with_chats() as cluster:
@@ -123,7 +123,7 @@ def test_markers(magpie: Path, parameter) -> None:
 
 
 def test_publish_check(magpie: Path, tmp_path: Path) -> None:
-    port, load = free_ports(1), Load(200_000, 100)
+    port, load = free_ports(1), Filler(200_000, 100)
     server = f"server {{ listen 127.0.0.1:{port}; return 200 '{json.dumps({'result': 'allow'})}'; }}"
     (tmp_path / "nginx.conf").write_text(f"daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {server} }}")
     settings = {"publish_check.url": f"http://127.0.0.1:{port}/", "publish_check.filters": "chat/#"}

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from kit.cluster import Cluster, Node
-from kit.history import LOG_RETAIN_S, PAGE, Load, evict, history_files, settle
+from kit.history import LOG_RETAIN_S, PAGE, Filler, evict, history_files, settle
 from report import wait_until
 
 pytestmark = pytest.mark.timeout(0)
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.timeout(0)
 MIB = 1 << 20
 
 
-def page_times(node: Node, load: Load, is_cold: bool) -> str:
+def page_times(node: Node, load: Filler, is_cold: bool) -> str:
     times_ms = []
     for probe in range(load.probes):
         if is_cold:
@@ -41,7 +41,7 @@ def restart_s(node: Node) -> float:
     return wait_until("the node is ready", 60, node.is_ready, every=0.01)
 
 
-def measure(magpie: Path, load: Load, has_history: bool) -> None:
+def measure(magpie: Path, load: Filler, has_history: bool) -> None:
     with Cluster(magpie, 1, settings={"cluster.log_retain": f"{LOG_RETAIN_S}s"}) as cluster:
         [node] = cluster.nodes
         if has_history:
@@ -69,6 +69,6 @@ def test_history(magpie, parameter, has_history):
     payload_bytes = parameter("payload_bytes", 100)
     assert min(sizes) >= 1000 and payload_bytes >= 10, "a load has at least 1000 messages of 10 bytes"
     for messages in sizes:
-        load = Load(messages, payload_bytes)
+        load = Filler(messages, payload_bytes)
         print(f"{messages:,} messages in {load.topics:,} topics")
         measure(magpie, load, has_history)

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.timeout(0)
 
 
 @dataclass(frozen=True)
-class Load:
+class Case:
     nodes: int
     bench: str
     # The `ctl` command that enables a feature.
@@ -31,24 +31,24 @@ class Load:
 
 
 LOADS = {
-    "qos0": Load(1, "pubsub -q 0"),
-    "qos1": Load(1, "pubsub -q 1"),
+    "qos0": Case(1, "pubsub -q 0"),
+    "qos1": Case(1, "pubsub -q 1"),
     # Their messages carry a sender.
-    "qos0-user": Load(1, "pubsub -q 0 -u user-12345 -P secret"),
-    "qos1-user": Load(1, "pubsub -q 1 -u user-12345 -P secret"),
-    "qos2-lasting": Load(1, "pubsub -q 2 --durable"),
-    "fanout": Load(1, "fanout -q 0"),
-    "shared": Load(1, "fanin -q 0 --publishers 100 --subscribers 4 --shared"),
-    "qos1-shared": Load(1, "fanin -q 1 --publishers 100 --subscribers 4 --shared"),
-    "qos1-1k": Load(1, "pubsub -q 1 --size 1024"),
-    "qos0-64k": Load(1, "pubsub -q 0 --size 65536 --window 8"),
-    "qos1-64k": Load(1, "pubsub -q 1 --size 65536 --window 8"),
-    "qos1-64k-across": Load(3, "pubsub -q 1 --cross --size 65536 --window 8"),
-    "qos0-across": Load(3, "pubsub -q 0 --cross"),
-    "qos1-across": Load(3, "pubsub -q 1 --cross --durable"),
+    "qos0-user": Case(1, "pubsub -q 0 -u user-12345 -P secret"),
+    "qos1-user": Case(1, "pubsub -q 1 -u user-12345 -P secret"),
+    "qos2-lasting": Case(1, "pubsub -q 2 --durable"),
+    "fanout": Case(1, "fanout -q 0"),
+    "shared": Case(1, "fanin -q 0 --publishers 100 --subscribers 4 --shared"),
+    "qos1-shared": Case(1, "fanin -q 1 --publishers 100 --subscribers 4 --shared"),
+    "qos1-1k": Case(1, "pubsub -q 1 --size 1024"),
+    "qos0-64k": Case(1, "pubsub -q 0 --size 65536 --window 8"),
+    "qos1-64k": Case(1, "pubsub -q 1 --size 65536 --window 8"),
+    "qos1-64k-across": Case(3, "pubsub -q 1 --cross --size 65536 --window 8"),
+    "qos0-across": Case(3, "pubsub -q 0 --cross"),
+    "qos1-across": Case(3, "pubsub -q 1 --cross --durable"),
     # Long enough for flushes and merges.
-    "qos1-history": Load(1, "pubsub -q 1", "history set # --for 1d --bytes 10GiB", 20),
-    "qos1-sink": Load(1, "pubsub -q 1", "sink add discard --filter # --batch 1000 --url {url}", 10),
+    "qos1-history": Case(1, "pubsub -q 1", "history set # --for 1d --bytes 10GiB", 20),
+    "qos1-sink": Case(1, "pubsub -q 1", "sink add discard --filter # --batch 1000 --url {url}", 10),
 }
 
 
@@ -65,13 +65,13 @@ def test_hot_path(binaries, parameter):
         print(f"{name:16}" + "".join(summary(rounds, column) for column in range(len(columns))))
 
 
-def one_round(number: int, columns: list[tuple[Path, Load]]) -> list[float]:
+def one_round(number: int, columns: list[tuple[Path, Case]]) -> list[float]:
     """The time of each column. Every other round runs them backwards, so that none is always first."""
     step = -1 if number % 2 else 1
     return [microseconds(binary, columns[0][0], load) for binary, load in columns[::step]][::step]
 
 
-def microseconds(binary: Path, generator: Path, load: Load) -> float:
+def microseconds(binary: Path, generator: Path, load: Case) -> float:
     """The CPU time of all nodes for one delivery."""
     batches = []
 

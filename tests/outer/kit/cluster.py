@@ -1,24 +1,35 @@
-"""The rig of the suites: nodes as real processes, each with its API and `magpie ctl`."""
+"""The rig of all suites: a cluster of real processes on this machine."""
 
 import contextlib
 import json
-import re
+import os
+import secrets
+import shutil
+import signal
 import subprocess
+import tempfile
 import time
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import replace
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Self
 
-import nodes
 from doors import FLAGS, Door, make_certificate
 from kit import logins, programs
-from kit.api import Api
+from kit.node import Node, await_log, cpu_s
+from kit.ports import free_ports
 from network import Network
-from nodes import CALM, READY_WITHIN_S, STEADY, free_ports
-from report import Failure, wait_until
+from report import Failure, check, say, wait_until
 
-__all__ = ["CALM", "READY_WITHIN_S", "STEADY", "Cluster", "Node", "await_log", "cpu_s", "free_ports", "variables"]
+__all__ = ["CALM", "DEFAULT_PARTITIONS", "READY_WITHIN_S", "STEADY", "Cluster", "Node", "await_log", "cpu_s", "free_ports", "partition_of", "variables"]
+
+# This allows for a machine that is busy compiling.
+READY_WITHIN_S = 60
+# Settings for debug builds on a busy machine. An idle node spends most of its CPU time on the heartbeats of its partitions, and the other
+# timeouts follow the heartbeat interval. CALM is for clusters in which no node fails: they tolerate a stall of 7.5 s.
+CALM = {"MAGPIE_CLUSTER__HEARTBEAT": "1s", "MAGPIE_PARTITIONS": "3"}
+# For clusters with failovers: every timeout is twice its default, so a dead node is declared down after 20 s.
+STEADY = {"MAGPIE_CLUSTER__HEARTBEAT": "400ms", "MAGPIE_PARTITIONS": "3"}
+DEFAULT_PARTITIONS = 8
 
 
 def variables(settings: dict[str, object]) -> dict[str, str]:
@@ -29,86 +40,38 @@ def variables(settings: dict[str, object]) -> dict[str, str]:
     }
 
 
-def cpu_s(pid: int) -> float:
-    """Returns the CPU time of a process, in the resolution of the scheduler. The clock's id is that of `clock_getcpuclockid`."""
-    return time.clock_gettime((~pid << 3) | 2)
+def partition_of(key: str, partitions: int = DEFAULT_PARTITIONS) -> int:
+    """Returns the partition of a topic or a client id, like `partition_of` in crates/data/state."""
+    value = 0xCBF29CE484222325
+    for byte in key.encode():
+        value = (value ^ byte) * 0x100000001B3 % 2**64
+    return ((value ^ value >> 32) * 0x9E3779B97F4A7C15 % 2**64 >> 32) % partitions
 
 
-def await_log(among: Sequence[nodes.Node], *texts: str, seconds: float) -> list[str]:
-    """Waits until one of the nodes has logged a line with all these texts, and returns all such lines so far.
-
-    A node may write a line after its event has become visible, so a test must not read the log only once.
-    """
-    def read() -> list[str]:
-        lines = (line for node in among for line in node.log.read_text(errors="replace").splitlines())
-        return [line for line in lines if all(text in line for text in texts)]
-
-    try:
-        wait_until(f"a line with {texts} is logged", seconds, read)
-    except Failure as error:
-        tails = "".join(f"\n-- the last lines of {node.name}\n{node.log_tail()}" for node in among)
-        raise Failure(f"{error}{tails}") from None
-    return read()
-
-
-class Node(nodes.Node):
-    @property
-    def api(self) -> Api:
-        return Api(self.host, self.http, self.token)
-
-    @property
-    def magpie(self) -> Path:
-        """The binary with which the node starts."""
-        return Path(self.arguments[self.arguments.index("start") - 1])
-
-    @property
-    def ctl_variables(self) -> dict[str, str]:
-        """The environment in which `magpie ctl` reaches this node."""
-        return {"MAGPIE_HTTP_LISTEN": f"{self.host}:{self.http}", "MAGPIE_API_TOKEN": self.token}
-
-    def ctl(self, *arguments: object, magpie: Path | None = None, variables: dict[str, str] | None = None, **options: Any) -> subprocess.CompletedProcess[str]:
-        """Runs `magpie ctl` against this node, with the options of `programs.run`."""
-        return programs.run([magpie or self.magpie, "ctl", *arguments], variables=self.ctl_variables | (variables or {}), **options)
-
-    def ctl_json(self, *arguments: object, **options: Any) -> Any:
-        return json.loads(self.ctl("--json", *arguments, **options).stdout)
-
-    def await_log(self, *texts: str, seconds: float = 30) -> list[str]:
-        return await_log([self], *texts, seconds=seconds)
-
-    def cpu_s(self) -> float:
-        return cpu_s(self.process.pid)
-
-    def memory_bytes(self, field: str = "VmRSS") -> int:
-        """Returns a field of `/proc/PID/status`. The peak is `VmHWM`."""
-        return int(re.findall(rf"{field}:\s+(\d+)", Path(f"/proc/{self.process.pid}/status").read_text())[0]) << 10
-
-    def leads(self) -> set[str]:
-        """Returns the names of the Raft groups that the node leads."""
-        return {group["group"] for group in self.status()["groups"] if group["leading"]}
-
-    def replicas(self) -> set[str]:
-        """Returns the names of the Raft groups that have a replica on the node."""
-        return {group["group"] for group in self.status()["groups"]}
-
-    def is_synced(self) -> bool:
-        return replace(self.api, token=None, seconds=3).request("GET", "/syncedz").status == 200
-
-
-class Cluster(nodes.Cluster):
+class Cluster:
     """Nodes that know each other. They run within a `with` block, and are configured before it."""
-
-    node_class = Node
-    nodes: list[Node]
 
     def __init__(
         self, magpie: Path, count: int = 3, defaults: dict[str, str] | None = None, settings: dict[str, object] | None = None,
         flags: Iterable[str] = (), network: Network | None = None,
     ) -> None:
-        """`settings` override the variables in `defaults`, such as `CALM`. A node's `environment` overrides both."""
-        super().__init__(magpie, count, flags, network, defaults or {})
+        """`settings` override the variables in `defaults`, such as `CALM`. With a network, each node has its own namespace."""
         self.magpie = magpie
-        self.configure(settings or {})
+        self.network = network
+        self.keeps_home = False
+        self.home = Path(tempfile.mkdtemp(prefix="magpie-outer-"))
+        for secret in ("secret", "token"):
+            (self.home / secret).write_text(secrets.token_hex(16))
+        base = free_ports(3 * count)
+        hosts = network.hosts if network else ["127.0.0.1"] * count
+        seeds = ",".join(f"{hosts[number]}:{base + 2 * count + number}" for number in range(count))
+        self.nodes: list[Node] = []
+        for number in range(count):
+            ports = range(base + number, base + 3 * count, count)
+            namespace = network.namespaces[number] if network else None
+            node = Node(f"node{number + 1}", magpie, self.home, ports, seeds, flags, hosts[number], namespace)
+            node.defaults = (defaults or {}) | variables(settings or {})
+            self.nodes.append(node)
 
     def configure(self, settings: dict[str, object]) -> Self:
         """Gives all nodes these settings from their next start."""
@@ -121,8 +84,20 @@ class Cluster(nodes.Cluster):
         (self.home / "jwt").write_text(logins.SECRET)
         return self.configure({"auth.jwt_secret_file": self.home / "jwt", "cluster.chats": True})
 
+    def with_fail_points(self) -> Self:
+        """Lets `Node.arm` arm the fail points of a debug build."""
+        check(b"FAILPOINTS_FILE" in Path(self.magpie).read_bytes(), f"{self.magpie} has no fail points: use a debug build")
+        for node in self.nodes:
+            node.defaults["FAILPOINTS_FILE"] = str(node.fail_points)
+        return self
+
     def listen(self, transport: str) -> list[Door]:
-        """Adds a listener for `tls`, `ws` or `wss` on loopback to each node, and returns the ports. The CA is `ca.pem` in `home`."""
+        """Adds a listener for `tls`, `ws` or `wss` on loopback to each node, and returns the ports. The CA is `ca.pem` in `home`.
+
+        For `tcp`, it returns the ports that the nodes already have.
+        """
+        if transport == "tcp":
+            return [Door(node.mqtt) for node in self.nodes]
         if not (self.home / "server.pem").exists():
             make_certificate(self.home)
             for node in self.nodes:
@@ -132,6 +107,46 @@ class Cluster(nodes.Cluster):
             node.arguments += [FLAGS[transport], f"127.0.0.1:{int(port)}"]
         return ports
 
+    def __enter__(self) -> Self:
+        started = time.monotonic()
+        try:
+            for node in self.nodes:
+                node.start()
+            self.wait_ready()
+        except BaseException:
+            self.__exit__()
+            raise
+        say(f"       {len(self.nodes)} nodes ready after {time.monotonic() - started:.1f} s")
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        started = [node for node in self.nodes if node.process]
+        for node in started:
+            node.signal(signal.SIGCONT)
+            node.process.terminate()
+        for node in started:
+            try:
+                node.process.wait(15)
+            except subprocess.TimeoutExpired:
+                node.kill()
+        if not self.keeps_home:
+            self._remove_home()
+
+    @contextlib.contextmanager
+    def keeping_home(self) -> Iterator[None]:
+        """Keeps the files until the end of this block, also if the nodes end earlier."""
+        self.keeps_home = True
+        try:
+            yield
+        finally:
+            self._remove_home()
+
+    def _remove_home(self) -> None:
+        if os.environ.get("KEEP_DATA"):
+            say(f"       data and logs kept in {self.home}")
+        else:
+            shutil.rmtree(self.home, ignore_errors=True)
+
     @contextlib.contextmanager
     def restored(self, *arguments: object, **options: Any) -> Iterator[str]:
         """Runs the cluster after `magpie restore` has made its first node. Yields the output of that command."""
@@ -139,6 +154,34 @@ class Cluster(nodes.Cluster):
             done = programs.run([self.magpie, "restore", *arguments, "--data-dir", self.nodes[0].directory], **{"seconds": 1800} | options)
             with self:
                 yield done.stdout + done.stderr
+
+    def wait_ready(self, seconds: float = READY_WITHIN_S) -> float:
+        """Waits until every node accepts clients, and returns the time that this took."""
+        try:
+            return wait_until("all nodes ready", seconds, lambda: all(node.is_ready() for node in self.nodes))
+        except Failure as error:
+            reasons = "; ".join(f"{node.name} {node.readiness()[1].strip()}" for node in self.nodes)
+            raise Failure(f"{error}: {reasons}") from error
+
+    def crash(self) -> None:
+        """Kills all nodes, starts them again, and waits until they are ready."""
+        for node in self.nodes:
+            node.kill()
+        for node in self.nodes:
+            node.start()
+        self.wait_ready()
+
+    def others(self, node: Node | None) -> list[Node]:
+        return [other for other in self.nodes if other is not node]
+
+    def leader_of(self, group: int | str) -> Node:
+        """Waits for the leader of a partition, or of the group `control`."""
+        for _ in range(200):
+            for node in self.nodes:
+                if str(group) in node.leads():
+                    return node
+            time.sleep(0.05)
+        raise Failure(f"the group {group} has no leader")
 
     def cpu_s(self) -> float:
         """Returns the CPU time of all nodes together."""

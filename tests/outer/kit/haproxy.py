@@ -1,17 +1,46 @@
-"""The load balancer of deploy/compose, in front of nodes that run as processes."""
+"""HAProxy in front of nodes that run as processes."""
 
 import asyncio
 import contextlib
 import csv
 import re
 import subprocess
+from collections.abc import Iterator
 
-from balancer import can_connect
 from kit import ROOT
-from kit.cluster import Cluster, Node, free_ports
+from kit.cluster import Cluster, Node
+from kit.ports import can_connect, free_ports
+from kit.programs import running
 from report import wait_until
 
 HAPROXY_CONFIGURATION = ROOT / "deploy/compose/haproxy.cfg"
+# The parts of that configuration that matter without containers, and without the PROXY protocol.
+MQTT_ONLY = """
+defaults
+    mode tcp
+    timeout connect 2s
+    timeout client 1h
+    timeout server 1h
+    retries 3
+    option redispatch 1
+listen mqtt
+    bind 127.0.0.1:{port}
+    balance leastconn
+    option httpchk GET /readyz
+    http-check expect status 200
+"""
+
+
+@contextlib.contextmanager
+def balancing(cluster: Cluster, ports: list[int]) -> Iterator[int]:
+    """Spreads connections over one port of each ready node, and yields its own port."""
+    port = free_ports(1)
+    configuration = cluster.home / f"haproxy-{port}.cfg"
+    servers = (f"    server {node.name} 127.0.0.1:{int(to)} check port {node.http} inter 500 fall 2 rise 1\n" for node, to in zip(cluster.nodes, ports))
+    configuration.write_text(MQTT_ONLY.format(port=port) + "".join(servers))
+    with running(["haproxy", "-db", "-f", configuration], configuration.with_suffix(".log")) as haproxy:
+        haproxy.wait_until("HAProxy listens", lambda: can_connect(port), 10)
+        yield port
 
 
 class Balancer:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import packets
 from kit.cluster import Node
-from kit.mqtt.blocking import Client
+from kit.mqtt.blocking import Client, pipeline
 from report import wait_until
 
 PAGE = 50
@@ -18,7 +18,7 @@ CONNECTIONS = 40
 WINDOW = 250
 
 
-class Load:
+class Filler:
     """Message number n goes to a topic that is far from that of n - 1, or at regular intervals to the next probed topic."""
 
     def __init__(self, messages: int, payload_bytes: int):
@@ -45,17 +45,13 @@ class Load:
         """Returns when all are acknowledged."""
         head = packets.publish(self.topic(0), self.payload(0), 1)[: -(self.topic_bytes + 3 + self.payload_bytes)]
         middles = [packet_id.to_bytes(2) + b"\0" for packet_id in range(1, WINDOW + 1)]
+
+        def window(first: int) -> tuple[int, bytes]:
+            numbers = range(first, min(first + WINDOW, self.messages))
+            return len(numbers), b"".join([head + self.topic(number) + middle + self.payload(number) for number, middle in zip(numbers, middles, strict=False)])
+
         clients = [Client(node.mqtt, f"load-{number}", keep_alive_s=0) for number in range(CONNECTIONS)]
-        in_flight = dict.fromkeys(clients, 0)
-        for turn, first in enumerate(range(0, self.messages, WINDOW)):
-            numbers, connection = range(first, min(first + WINDOW, self.messages)), clients[turn % CONNECTIONS]
-            batch = b"".join([head + self.topic(number) + middle + self.payload(number) for number, middle in zip(numbers, middles, strict=False)])
-            connection.await_acknowledgements(in_flight[connection])
-            connection.send(batch, 60)
-            in_flight[connection] = len(numbers)
-        for connection, count in in_flight.items():
-            connection.await_acknowledgements(count)
-            connection.close()
+        pipeline(clients, map(window, range(0, self.messages, WINDOW)))
 
 
 def history_files(node: Node) -> list[Path]:

@@ -14,13 +14,12 @@ import subprocess
 import sys
 import threading
 import time
-from types import SimpleNamespace
 
 import pytest
 
-from balancer import balancer
 from kit import OUTER, ROOT
 from kit.cluster import STEADY, Cluster
+from kit.haproxy import balancing
 from kit.mqtt.blocking import Client
 from packets import CONNACK, packet
 from report import Failure, wait_until
@@ -84,12 +83,12 @@ class Chat:
         pages = self.home / "javascript"
         shutil.copytree(EXAMPLES / "javascript", pages)
         (pages / "node_modules").symlink_to(os.environ["NODE_PATH"])
-        secure = f"mqtts://127.0.0.1:{tls.port}"
+        secure = f"mqtts://127.0.0.1:{tls}"
         self.commands = {
             "python": lambda name: [sys.executable, EXAMPLES / "python" / "chat.py", name, secure],
             "node": lambda name: ["node", pages / "terminal.mjs", name, secure],
             "archive": lambda name: [sys.executable, EXAMPLES / "python" / "archive.py", name, secure, self.home / "messages.db"],
-            "browser": lambda name: ["node", OUTER / "examples_page.js", pages, name, f"ws://127.0.0.1:{ws.port}/mqtt"],
+            "browser": lambda name: ["node", OUTER / "examples_page.js", pages, name, f"ws://127.0.0.1:{ws}/mqtt"],
         }
         self.environment = dict.fromkeys(("SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS"), str(cluster.home / "ca.pem"))
 
@@ -175,11 +174,11 @@ def cluster(magpie):
 
 @pytest.fixture
 def members(cluster, tmp_path):
-    def balanced(transport):
-        ports = cluster.ports[transport]
-        return balancer([SimpleNamespace(name=node.name, mqtt=int(port), http=node.http) for node, port in zip(cluster.nodes, ports)])
-
-    with balanced("tls") as tls, balanced("ws") as ws, contextlib.closing(Chat(cluster, tmp_path, tls, ws)) as chat:
+    with (
+        balancing(cluster, cluster.ports["tls"]) as tls,
+        balancing(cluster, cluster.ports["ws"]) as ws,
+        contextlib.closing(Chat(cluster, tmp_path, tls, ws)) as chat,
+    ):
         yield chat
 
 

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 import packets
-from balancer import can_connect
 from doors import Door
 from kit import manual
 from kit.cluster import CALM, Cluster, Node, free_ports
 from kit.mqtt.blocking import Client
+from kit.ports import can_connect
 from kit.programs import run, running
 from report import wait_until
 
@@ -68,9 +68,6 @@ class Site:
 
     def device(self, name: str) -> Client:
         return Client(self.door(self.ports["devices"], name), name)
-
-    def alarms(self) -> set[tuple[str, str | None]]:
-        return {(alarm["kind"], alarm["subject"]) for alarm in self.node.api.alarms()}
 
 
 @pytest.fixture(scope="module")
@@ -141,31 +138,31 @@ def test_a_changed_list_closes_the_revoked_connection_without_a_command(site: Si
 
 def test_an_outdated_list_in_der_applies_and_raises_an_alarm(site: Site) -> None:
     outdated = ("revocation_list_outdated", "devices")
-    assert outdated not in site.alarms()
+    assert outdated not in site.node.alarms()
     site.shell("""
         openssl ca -config own-ca.cnf -revoke meter-18.pem
         openssl ca -config own-ca.cnf -gencrl -crl_lastupdate 20200101000000Z -crl_nextupdate 20200201000000Z | openssl crl -outform DER -out revoked.pem
     """)
     reloaded = site.node.ctl("reload")
     assert "is outdated" in reloaded.stdout + reloaded.stderr
-    assert outdated in site.alarms()
+    assert outdated in site.node.alarms()
     with pytest.raises(packets.Closed):
         site.device("meter-18")
     site.device("meter-19").close()
     site.shell("openssl ca -config own-ca.cnf -gencrl -out revoked.pem")
     site.node.ctl("reload")
-    assert outdated not in site.alarms()
+    assert outdated not in site.node.alarms()
 
 
 def test_a_listeners_own_certificate_has_alarms_and_is_reloaded(site: Site) -> None:
-    assert {alarm for alarm in site.alarms() if alarm[0].startswith("certificate")} == {("certificate_expires", "own")}
+    assert {alarm for alarm in site.node.alarms() if alarm[0].startswith("certificate")} == {("certificate_expires", "own")}
     site.shell("cp node1.pem short.pem")
     refused = site.node.ctl("reload", code=1)
     assert "listeners.own.tls_key" in refused.stdout + refused.stderr
-    assert ("reload_failed", None) in site.alarms()
+    assert ("reload_failed", None) in site.node.alarms()
     site.shell("cp node1.key short.key")
     site.node.ctl("reload")
-    assert not {kind for kind, _ in site.alarms()} & {"certificate_expires", "reload_failed"}
+    assert not {kind for kind, _ in site.node.alarms()} & {"certificate_expires", "reload_failed"}
     with site.door(site.ports["own"], None).open() as opened:
         assert opened.getpeercert(binary_form=True) == ssl.PEM_cert_to_DER_cert((site.home / "node1.pem").read_text())
 

@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 
 import packets
-from balancer import can_connect
 from kit import manual, programs
 from kit.cluster import CALM, Cluster, free_ports
+from kit.ports import can_connect
 from report import wait_until
 
 pytestmark = pytest.mark.default

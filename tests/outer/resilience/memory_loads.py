@@ -1,6 +1,6 @@
 """Loads that would each take more than 512 MiB of a node that had no budget for memory.
 
-Each returns when it has sent everything or the node takes no more, and leaves its connections open in `Load.sockets`.
+Each returns when it has sent everything or the node takes no more, and leaves its connections open in `Hogs.sockets`.
 """
 
 import contextlib
@@ -22,7 +22,7 @@ SINKS = 16
 
 
 @dataclass
-class Load:
+class Hogs:
     node: Node
     # Another node of the cluster.
     other: Node

@@ -189,7 +189,7 @@ def test_a_corrected_jump_of_all_clocks_deletes_and_fires_nothing(magpie, long):
             check_schedule(cluster)
             witness.api.call("PUT", "/backup/last", None, 204)
             if long:
-                restart_all(cluster)
+                cluster.crash()
                 await_alarms(cluster, "clock_hold", *cluster.nodes)
                 witness.expose(ahead_s)
                 clocks.set(0, *cluster.nodes)
@@ -209,14 +209,6 @@ def test_a_corrected_jump_of_all_clocks_deletes_and_fires_nothing(magpie, long):
         wait_until("the messages are due", WITHIN_S, lambda: not witness.api.get("/delayed")["messages"])
         wait_until("the messages expire", WITHIN_S, lambda: cluster.metric("magpie_retained_messages") == 0)
         Client(cluster.nodes[0].mqtt, "banned").disconnect()
-
-
-def restart_all(cluster: Cluster) -> None:
-    for node in cluster.nodes:
-        node.kill()
-    for node in cluster.nodes:
-        node.start()
-    cluster.wait_ready()
 
 
 def end_hold(cluster: Cluster) -> None:

@@ -9,16 +9,16 @@ import itertools
 import shutil
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 import pytest
 
 import packets
 from kit.cluster import STEADY, Cluster, Node
 from kit.mqtt.blocking import Client
-from network import Network, run
+from network import Network
 from report import Failure, check, wait_until
 
 pytestmark = pytest.mark.default
@@ -35,34 +35,6 @@ LARGE = "ip length > 1450"
 rounds = itertools.count()
 
 
-@dataclass
-class Rig:
-    cluster: Cluster
-    network: Network
-    # The leader of the control group comes first.
-    nodes: list[Node]
-
-    @contextlib.contextmanager
-    def dropping(self, *matches: str) -> Iterator[None]:
-        """Drops the packets that match, on the bridge between the nodes."""
-        rules = "\n".join(f"{it} drop" for it in matches)
-        self._nft(f"table bridge faults {{ chain dropping {{ type filter hook forward priority 0; policy accept;\n{rules}\n}}\n}}\n")
-        try:
-            yield
-        finally:
-            self._nft("delete table bridge faults\n")
-
-    def _nft(self, script: str) -> None:
-        run("ip", "netns", "exec", self.network.hub, "nft", "-f", "-", given=script)
-
-    def expect_recovery(self) -> None:
-        def has_recovered() -> bool:
-            return all(it.is_ready() for it in self.nodes) and not faults(self.nodes[1])
-
-        print(f"recovered {wait_until('the cluster recovers', PATIENCE_S, has_recovered, every=1):.0f} s after the repair")
-        expect_service(self.nodes, time.monotonic())
-
-
 @pytest.fixture
 def count():
     """The number of nodes, unless the test has a parameter of this name."""
@@ -70,12 +42,14 @@ def count():
 
 
 @pytest.fixture
-def rig(magpie, long, count, own_network):
+def cluster(magpie, long, count, own_network):
+    """The leader of the control group is the first node."""
     if not shutil.which("nft"):
         pytest.skip("it needs nft")
     with Network(count) as network, Cluster(magpie, count, None if long else STEADY, network=network) as cluster:
         serve(cluster.nodes)
-        yield Rig(cluster, network, sorted(cluster.nodes, key=lambda it: "control" not in it.leads()))
+        cluster.nodes.sort(key=lambda it: "control" not in it.leads())
+        yield cluster
 
 
 def dialling(source: Node, target: Node) -> str:
@@ -129,6 +103,14 @@ def expect_service(nodes: list[Node], onset: float, until: Callable[[], bool] = 
     print(f"the last failure ended after {disturbed_s:.0f} s")
 
 
+def expect_recovery(nodes: list[Node]) -> None:
+    def has_recovered() -> bool:
+        return all(it.is_ready() for it in nodes) and not faults(nodes[1])
+
+    print(f"recovered {wait_until('the cluster recovers', PATIENCE_S, has_recovered, every=1):.0f} s after the repair")
+    expect_service(nodes, time.monotonic())
+
+
 def member(asked: Node, node: Node) -> dict:
     return next(it for it in asked.status()["members"] if it["name"] == node.name)
 
@@ -140,12 +122,12 @@ def long_only(*values: object):
 @pytest.mark.parametrize(("side", "place", "count"), [
     ("inbound", 0, 3), long_only("inbound", 2, 3), long_only("inbound", 0, 5), long_only("outbound", 0, 3), long_only("outbound", 2, 3),
 ])
-def test_a_node_with_a_blocked_side_is_left_out(rig, side, place):
+def test_a_node_with_a_blocked_side_is_left_out(cluster, side, place):
     """The node at place 0 leads the control group."""
-    victim = rig.nodes[place]
-    others = rig.cluster.others(victim)
+    victim = cluster.nodes[place]
+    others = cluster.others(victim)
     links = [(it, victim) if side == "inbound" else (victim, it) for it in others]
-    with rig.dropping(*(dialling(*it) for it in links)):
+    with cluster.network.dropping(*(dialling(*it) for it in links)):
         expect_service(others, time.monotonic(), until=lambda: member(others[0], victim)["state"] == "down")
         for link in links:
             expect_alarm(others[0], "link_broken", *link)
@@ -154,13 +136,13 @@ def test_a_node_with_a_blocked_side_is_left_out(rig, side, place):
         assert member(others[0], victim)["state"] == "down", "the node was accepted again"
         assert not victim.is_ready(), "the node accepts clients"
         expect_alarm(victim, "node_not_ready", victim)
-    rig.expect_recovery()
+    expect_recovery(cluster.nodes)
 
 
 @pytest.mark.long
-def test_a_node_with_a_wrong_advertised_address_stays_down(rig):
+def test_a_node_with_a_wrong_advertised_address_stays_down(cluster):
     """Its seeds have its real address, so it can announce itself to itself."""
-    *others, victim = rig.nodes
+    *others, victim = cluster.nodes
     victim.stop()
     victim.arguments += ["--cluster-advertise", f"{victim.host}:1"]
     victim.start()
@@ -172,31 +154,31 @@ def test_a_node_with_a_wrong_advertised_address_stays_down(rig):
 
 
 @pytest.mark.parametrize("fault", ["large_packets", long_only("from_the_leader"), long_only("to_the_leader")])
-def test_one_broken_link_is_relayed(rig, fault):
-    leader, other, third = rig.nodes
+def test_one_broken_link_is_relayed(cluster, fault):
+    leader, other, third = cluster.nodes
     link = (other, leader) if fault == "to_the_leader" else (leader, other)
-    with rig.dropping(*(large_between(*link) if fault == "large_packets" else [dialling(*link)])):
-        expect_service(rig.nodes, time.monotonic())
+    with cluster.network.dropping(*(large_between(*link) if fault == "large_packets" else [dialling(*link)])):
+        expect_service(cluster.nodes, time.monotonic())
         expect_alarm(third, "link_relayed", *link)
         assert {kind for kind, _, _ in faults(third)} == {"link_relayed"}, "a node is blamed for the link"
-    rig.expect_recovery()
+    expect_recovery(cluster.nodes)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("place", [0, 2])
-def test_a_node_that_loses_large_packets_on_all_links_is_left_out(rig, place):
-    victim = rig.nodes[place]
-    others = rig.cluster.others(victim)
-    with rig.dropping(*(match for it in others for match in large_between(victim, it))):
+def test_a_node_that_loses_large_packets_on_all_links_is_left_out(cluster, place):
+    victim = cluster.nodes[place]
+    others = cluster.others(victim)
+    with cluster.network.dropping(*(match for it in others for match in large_between(victim, it))):
         expect_service(others, time.monotonic(), until=lambda: not victim.is_ready())
         for node in others:
             expect_alarm(others[0], "link_broken", node, victim)
-    rig.expect_recovery()
+    expect_recovery(cluster.nodes)
 
 
 @pytest.mark.long
-def test_a_node_that_keeps_crashing_is_set_aside(rig):
-    victim, *others = rig.nodes
+def test_a_node_that_keeps_crashing_is_set_aside(cluster):
+    victim, *others = cluster.nodes
     is_repaired = threading.Event()
 
     def crash() -> None:
@@ -226,4 +208,4 @@ def test_a_node_that_keeps_crashing_is_set_aside(rig):
     others[1].kill()
     expect_service([victim, others[0]], time.monotonic())
     others[1].start()
-    rig.expect_recovery()
+    expect_recovery(cluster.nodes)

@@ -11,18 +11,18 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
 import packets
 from kit import cgroups
+from kit.cgroups import Cgroup
 from kit.cluster import CALM, Cluster, Node
 from kit.mqtt.blocking import Client
 from report import check, wait_until
 
-from .memory_loads import Load
+from .memory_loads import Hogs
 
 pytestmark = pytest.mark.default
 
@@ -34,33 +34,25 @@ OPEN_FILES = 16_000
 ACTIONS = ("defer", "drop", "refuse_connection", "refuse_subscription", "refuse_request", "close", "pause")
 
 
-@dataclass
-class Rig:
-    cluster: Cluster
-    groups: list[cgroups.Cgroup]
+def actions(node: Node) -> dict[str, float]:
+    metrics = node.api.metrics()
+    return {it: metrics[f'magpie_memory_actions_total{{action="{it}"}}'] for it in ACTIONS}
 
-    @property
-    def node(self) -> Node:
-        """The node that gets the loads."""
-        return self.cluster.nodes[0]
 
-    def actions(self) -> dict[str, float]:
-        metrics = self.node.api.metrics()
-        return {it: metrics[f'magpie_memory_actions_total{{action="{it}"}}'] for it in ACTIONS}
-
-    @contextlib.contextmanager
-    def loaded(self, *expected: str) -> Iterator[Load]:
-        """Runs a light client beside a load. The node must take the `expected` actions, and give its memory back afterwards."""
-        before, used_before = self.actions(), self.groups[0].used_bytes()
-        for group in self.groups:
-            group.peak_bytes = 0
-        with contextlib.closing(Load(self.node, self.cluster.nodes[1])) as load, light_client(self.node):
-            yield load
-            wait_until(f"the node takes the actions {expected}", PATIENCE_S, lambda: all(self.actions()[it] > before[it] for it in expected), every=0.5)
-        wait_until("the memory comes back", PATIENCE_S, lambda: self.groups[0].used_bytes() < used_before + LIMIT / 4)
-        cgroups.check_within_limits(self.groups)
-        taken = {action: int(count - before[action]) for action, count in self.actions().items() if count > before[action]}
-        print(f"peaks of {[it.peak_bytes >> 20 for it in self.groups]} MiB, with {taken}")
+@contextlib.contextmanager
+def loaded(cluster: Cluster, groups: list[Cgroup], *expected: str) -> Iterator[Hogs]:
+    """Runs a light client beside a load on the first node. That node must take the `expected` actions, and give its memory back afterwards."""
+    node = cluster.nodes[0]
+    before, used_before = actions(node), groups[0].used_bytes()
+    for group in groups:
+        group.peak_bytes = 0
+    with contextlib.closing(Hogs(node, cluster.nodes[1])) as load, light_client(node):
+        yield load
+        wait_until(f"the node takes the actions {expected}", PATIENCE_S, lambda: all(actions(node)[it] > before[it] for it in expected), every=0.5)
+    wait_until("the memory comes back", PATIENCE_S, lambda: groups[0].used_bytes() < used_before + LIMIT / 4)
+    cgroups.check_within_limits(groups)
+    taken = {action: int(count - before[action]) for action, count in actions(node).items() if count > before[action]}
+    print(f"peaks of {[it.peak_bytes >> 20 for it in groups]} MiB, with {taken}")
 
 
 @contextlib.contextmanager
@@ -93,12 +85,8 @@ def light_client(node: Node) -> Iterator[None]:
         running.result()
 
 
-def alarms(node: Node) -> set[tuple[str, str | None]]:
-    return {(it["kind"], it["subject"]) for it in node.api.alarms()}
-
-
 @pytest.fixture(scope="module")
-def rig(magpie: Path) -> Iterator[Rig]:
+def cluster(magpie: Path) -> Cluster:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard < OPEN_FILES:
         pytest.skip(f"it needs {OPEN_FILES} open files")
@@ -106,25 +94,30 @@ def rig(magpie: Path) -> Iterator[Rig]:
     # The default number of partitions, and time for a debug build to commit the large messages.
     settings: dict[str, object] = {"partitions": PARTITIONS, "session.publish_deadline": "60s"}
     # An absent node soon needs snapshots.
-    cluster = Cluster(magpie, defaults=CALM, settings=settings | {"cluster.log_hold": "0s", "cluster.log_retain": "5s"})
+    return Cluster(magpie, defaults=CALM, settings=settings | {"cluster.log_hold": "0s", "cluster.log_retain": "5s"})
+
+
+@pytest.fixture(scope="module", autouse=True)
+def groups(cluster: Cluster) -> Iterator[list[Cgroup]]:
+    """Runs the cluster."""
     with cgroups.limited(cluster, LIMIT) as groups:
-        yield Rig(cluster, groups)
+        yield groups
 
 
-def test_a_node_finds_its_limit(rig: Rig) -> None:
-    for node in rig.cluster.nodes:
+def test_a_node_finds_its_limit(cluster: Cluster) -> None:
+    for node in cluster.nodes:
         assert node.api.metric("magpie_memory_limit_bytes") == LIMIT
         assert 0 < node.api.metric("magpie_memory_used_bytes") < LIMIT / 2
-    assert " MiB of 512 MiB (" in rig.node.ctl("status").stdout
-    assert [it["memory"]["limit_bytes"] for it in rig.node.api.get("/resources")["nodes"]] == [LIMIT] * 3
-    assert "memory_low" not in dict(alarms(rig.node))
+    assert " MiB of 512 MiB (" in cluster.nodes[0].ctl("status").stdout
+    assert [it["memory"]["limit_bytes"] for it in cluster.nodes[0].api.get("/resources")["nodes"]] == [LIMIT] * 3
+    assert "memory_low" not in dict(cluster.nodes[0].alarms())
 
 
-def test_stalled_subscribers_lose_only_qos_0(rig: Rig) -> None:
+def test_stalled_subscribers_lose_only_qos_0(cluster: Cluster, groups: list[Cgroup]) -> None:
     """QoS 1 messages for a client that neither reads nor acknowledges wait in the log, and no client is closed or paused."""
     payloads = [number.to_bytes(2) * 50_000 for number in range(60)]
-    before = rig.actions()
-    with rig.loaded("drop", "defer") as load:
+    before = actions(cluster.nodes[0])
+    with loaded(cluster, groups, "drop", "defer") as load:
         [slow] = load.clients("slow", 1, properties=packets.session_expiry(60))
         slow.subscribe("slow/#", qos=1)
         load.stalled_subscribers()
@@ -135,43 +128,43 @@ def test_stalled_subscribers_lose_only_qos_0(rig: Rig) -> None:
             assert message.payload == payload
             slow.send(packets.acknowledge(packets.PUBACK, message.packet_id))
         slow.disconnect()
-    assert [rig.actions()[it] for it in ("close", "pause")] == [before["close"], before["pause"]]
-    assert rig.node.api.metric("magpie_messages_dropped_total", reason="memory") > 0
-    assert ("memory_shortage", None) in alarms(rig.node)
-    rig.node.await_log("QoS 0 messages for slow clients were dropped", seconds=PATIENCE_S)
+    assert [actions(cluster.nodes[0])[it] for it in ("close", "pause")] == [before["close"], before["pause"]]
+    assert cluster.nodes[0].api.metric("magpie_messages_dropped_total", reason="memory") > 0
+    assert ("memory_shortage", None) in cluster.nodes[0].alarms()
+    cluster.nodes[0].await_log("QoS 0 messages for slow clients were dropped", seconds=PATIENCE_S)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("kind", "actions"),
+    ("kind", "expected"),
     [
-        (Load.stalled_subscribers_of_a_peer, ["drop"]),
-        (Load.incomplete_packets, ["close"]),
-        (Load.incomplete_connects, ["refuse_connection"]),
-        (Load.large_publishes, ["pause"]),
-        (Load.full_sockets, ["close"]),
-        (Load.topic_aliases, ["pause", "close"]),
-        (Load.subscriptions, ["refuse_subscription"]),
-        (Load.http_bodies, ["refuse_request"]),
-        (Load.http_responses, ["refuse_request"]),
-        (Load.replays, ["close"]),
+        (Hogs.stalled_subscribers_of_a_peer, ["drop"]),
+        (Hogs.incomplete_packets, ["close"]),
+        (Hogs.incomplete_connects, ["refuse_connection"]),
+        (Hogs.large_publishes, ["pause"]),
+        (Hogs.full_sockets, ["close"]),
+        (Hogs.topic_aliases, ["pause", "close"]),
+        (Hogs.subscriptions, ["refuse_subscription"]),
+        (Hogs.http_bodies, ["refuse_request"]),
+        (Hogs.http_responses, ["refuse_request"]),
+        (Hogs.replays, ["close"]),
     ],
 )
-def test_one_kind(rig: Rig, kind: Callable[[Load], None], actions: list[str]) -> None:
-    with rig.loaded(*actions) as load:
+def test_one_kind(cluster: Cluster, groups: list[Cgroup], kind: Callable[[Hogs], None], expected: list[str]) -> None:
+    with loaded(cluster, groups, *expected) as load:
         kind(load)
 
 
-def test_all_at_once(rig: Rig, long: bool) -> None:
-    kinds = [Load.stalled_subscribers, Load.incomplete_packets, Load.http_bodies]
+def test_all_at_once(cluster: Cluster, groups: list[Cgroup], long: bool) -> None:
+    kinds = [Hogs.stalled_subscribers, Hogs.incomplete_packets, Hogs.http_bodies]
     if long:
-        kinds += [Load.stalled_subscribers_of_a_peer, Load.incomplete_connects, Load.large_publishes, Load.topic_aliases, Load.subscriptions]
-    with rig.loaded("drop", "refuse_request") as load, ThreadPoolExecutor(len(kinds)) as pool:
+        kinds += [Hogs.stalled_subscribers_of_a_peer, Hogs.incomplete_connects, Hogs.large_publishes, Hogs.topic_aliases, Hogs.subscriptions]
+    with loaded(cluster, groups, "drop", "refuse_request") as load, ThreadPoolExecutor(len(kinds)) as pool:
         running = [pool.submit(kind, load) for kind in kinds]
-        wait_until("an alarm names the messages", PATIENCE_S, lambda: ("memory_low", "messages") in alarms(rig.node), every=0.2)
+        wait_until("an alarm names the messages", PATIENCE_S, lambda: ("memory_low", "messages") in cluster.nodes[0].alarms(), every=0.2)
         for it in running:
             it.result()
-    assert ("memory_low", "messages") not in alarms(rig.node)
+    assert ("memory_low", "messages") not in cluster.nodes[0].alarms()
 
 
 def retain_pictures(node: Node, numbers: Iterator[int], fill: bytes) -> int:
@@ -191,14 +184,14 @@ def retained_count(node: Node) -> int:
 
 
 @pytest.mark.long
-def test_at_the_ceiling(rig: Rig) -> None:
+def test_at_the_ceiling(cluster: Cluster, groups: list[Cgroup]) -> None:
     """Retained pictures fill the state, transient loads follow, and a killed node catches up from snapshots. It leaves the cluster full."""
-    first, second, last = rig.cluster.nodes
+    first, second, last = cluster.nodes
     with light_client(first):
         stored = retain_pictures(second, itertools.count(), b"a")
     assert stored * 50_000 > LIMIT / 5
     assert first.status()["memory"]["state_bytes"] > stored * 50_000
-    with rig.loaded("drop", "close") as load:
+    with loaded(cluster, groups, "drop", "close") as load:
         load.stalled_subscribers()
         load.incomplete_packets()
 
@@ -212,5 +205,5 @@ def test_at_the_ceiling(rig: Rig) -> None:
         wait_until("the node catches up", PATIENCE_S, lambda: last.is_ready() and last.is_synced(), every=0.5)
     wait_until("a snapshot of each partition is logged", PATIENCE_S, lambda: last.log.read_text().count("snapshot installed") >= PARTITIONS)
     assert retained_count(last) == stored
-    cgroups.check_within_limits(rig.groups)
-    print(f"{stored} pictures, and peaks of {[it.peak_bytes >> 20 for it in rig.groups]} MiB")
+    cgroups.check_within_limits(groups)
+    print(f"{stored} pictures, and peaks of {[it.peak_bytes >> 20 for it in groups]} MiB")

@@ -100,7 +100,7 @@ def test_the_cluster_refuses_growth_until_its_limit_is_raised(magpie: Path, load
 
 def test_hanging_sinks_fit_beside_a_full_state(magpie: Path) -> None:
     cluster = Cluster(magpie, 1, defaults=CALM, settings=SETTINGS)
-    with cgroups.limited(cluster, LIMIT), contextlib.closing(memory_loads.Load(node := cluster.nodes[0], node)) as load:
+    with cgroups.limited(cluster, LIMIT), contextlib.closing(memory_loads.Hogs(node := cluster.nodes[0], node)) as load:
         node.await_log("offering memory", seconds=PATIENCE_S)
         fill(loads.retained(node, "pictures"))
         load.hanging_sinks()

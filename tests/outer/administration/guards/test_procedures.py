@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from administration.guards.files import etc, write_settings
-from administration.guards.load import Load
 from doors import make_certificate
 from kit import manual
+from kit.load import Load
 from kit.programs import run
 from report import wait_until
 

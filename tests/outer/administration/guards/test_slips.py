@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import packets
-from administration.guards.load import Load
+from kit.load import Load
 from kit.mqtt.blocking import Client
 from kit.webhook import receiving
 from report import wait_until

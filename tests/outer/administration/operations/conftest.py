@@ -2,10 +2,10 @@ import contextlib
 
 import pytest
 
-from administration.operations.rig import Rig
+from administration.operations.rig import Operator
 
 
 @pytest.fixture(scope="package")
-def rig(magpie):
+def operator(magpie):
     with contextlib.ExitStack() as stack:
-        yield Rig(magpie, stack)
+        yield Operator(magpie, stack)

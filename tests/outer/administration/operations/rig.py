@@ -22,7 +22,7 @@ PARTITIONS = 4
 OPERATOR = "127.0.0.9"
 
 
-class Rig:
+class Operator:
     def __init__(self, magpie: Path, stack: contextlib.ExitStack) -> None:
         self.commands = list[str]()
         settings = {"partitions": PARTITIONS, "proxy_protocol": True, "http.trusted_proxies": "127.0.0.1"}

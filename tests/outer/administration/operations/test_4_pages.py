@@ -6,17 +6,17 @@ import pytest
 
 from administration.dashboard.actions import sign_in
 from administration.operations.devices import IDS
-from administration.operations.rig import NAMES, PARTITIONS, Rig
+from administration.operations.rig import NAMES, PARTITIONS, Operator
 from kit.browser import Page
 from report import wait_until
 
 pytestmark = pytest.mark.release
 
 
-def test_the_dashboard_shows_the_whole_cluster(rig: Rig) -> None:
-    with contextlib.closing(Page(f"http://127.0.0.1:{rig.balancer.http}/")) as page:
+def test_the_dashboard_shows_the_whole_cluster(operator: Operator) -> None:
+    with contextlib.closing(Page(f"http://127.0.0.1:{operator.balancer.http}/")) as page:
         page.open("overview")
-        sign_in(page, rig.nodes[0].token)
+        sign_in(page, operator.nodes[0].token)
         led = "[aria-label=Nodes] td[data-title='Partitions led']"
         wait_until("each node is shown with its partition", 30, lambda: page.lines(led) == ["1"] * len(NAMES), every=0.3)
         assert page.count("[aria-label=Partitions] tbody tr") == PARTITIONS + 1

@@ -9,7 +9,6 @@ import shutil
 import socket
 import ssl
 import tempfile
-import threading
 import time
 import tomllib
 from http.client import HTTPConnection
@@ -17,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from clients import Paho, Patient
+from clients import Paho
 from deployment.compose.project import IMAGE, NODES, TIMING, Compose, refused
 from doors import Door, make_certificate
 from kit import ROOT
@@ -254,60 +253,6 @@ def test_the_optimized_binary_is_small(compose):
     binary = int(compose.inside("node1", "stat", "--format", "%s", "/usr/local/bin/magpie"))
     assert binary < 40 << 20, f"the binary has {binary >> 20} MiB"
     print(f"{binary / (1 << 20):.1f} MiB")
-
-
-def test_the_clients_of_a_killed_node_continue_elsewhere(compose):
-    got, sent = {}, []
-    clients = [Patient(f"survivor{number}", [compose.mqtt], ["life/#"], 5,
-                       lambda client, message, _at: got.setdefault(client.name, set()).add(message.payload)) for number in range(12)]
-    try:
-        wait_until("all are online", 30, lambda: all(client.there.is_set() for client in clients))
-        running = True
-        errors = []
-
-        def publish(number):
-            while running:
-                payload = f"{number} {len(sent)}".encode()
-                first = time.monotonic()
-                try:
-                    clients[number].publish(f"life/{number}", payload)
-                except Failure as error:
-                    errors.append(error)
-                    return
-                sent.append((payload, first, time.monotonic()))
-                time.sleep(0.02)
-
-        threads = [threading.Thread(target=publish, args=(number,), daemon=True) for number in range(6)]
-        for thread in threads:
-            thread.start()
-        time.sleep(2)
-        output(["docker", "kill", "--signal", "KILL", compose.container("node2")], 30)
-        killed = time.monotonic()
-        time.sleep(10)
-        running = False
-        for thread in threads:
-            thread.join()
-        assert not errors, f"{errors[:1]}"
-        wait_until("all are online again", 30, lambda: all(client.there.is_set() for client in clients))
-        time.sleep(8)
-        moved = sum(client.connects > 1 for client in clients)
-        assert moved > 0, "nobody was on that node"
-        owed = 0
-        for client in clients:
-            for payload, first, acknowledged in sent:
-                if client.was_there(first, acknowledged + 2):
-                    owed += 1
-                    assert payload in got.get(client.name, ()), f"{client.name} misses {payload}"
-        after = [acknowledged - first for _, first, acknowledged in sent if acknowledged > killed]
-        assert after, "nothing was acknowledged after the kill"
-        print(f"{len(sent)} acknowledged, {owed} deliveries owed and made, {moved} clients moved, slowest acknowledgement {max(after):.1f} s")
-    finally:
-        for client in clients:
-            client.close()
-
-
-def test_the_killed_node_is_started_again(compose):
-    recover(compose)
 
 
 def recover(compose):

@@ -9,7 +9,7 @@ from typing import Any
 import paho.mqtt.client as paho
 
 from clients import properties
-from nodes import Node
+from kit.node import Node
 from report import check, wait_until
 
 

@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from kit import ROOT, programs
-from kit.api import Api
+from kit.api import Api, Http
 from kit.browser import Page
 from kit.cluster import CALM, Cluster
 from kit.logins import token
+from kit.ports import free_ports
 from messaging.browsers import webkit
 from messaging.browsers.webkit import WebKit
-from nodes import free_ports, http
 from report import wait_until
 
 pytestmark = pytest.mark.browser
@@ -63,7 +63,7 @@ def site(magpie: Path) -> Iterator[Site]:
     port = free_ports(1)
     serve = [sys.executable, "-m", "http.server", "--bind", "127.0.0.1", "--directory", pages, port]
     with cluster, programs.running(serve, cluster.home / "pages.log") as server:
-        server.wait_until("the pages are served", lambda: http(port, "/")[0] == 200)
+        server.wait_until("the pages are served", lambda: Http("127.0.0.1", port, seconds=3).request("GET", "/").status == 200)
         api = cluster.nodes[0].api
         api.keep_history()
         yield Site(f"http://127.0.0.1:{port}/", listener.url, api)

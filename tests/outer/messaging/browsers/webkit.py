@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import Any
 
 from kit import programs
-from nodes import free_ports, http
+from kit.api import Http
+from kit.ports import free_ports
 from report import Failure
 
 EVALUATE = "(async () => eval(arguments[0]))().then((value) => arguments[1]({ value }), (error) => arguments[1]({ error: String(error) }))"
@@ -50,7 +51,7 @@ def started(home: Path) -> Iterator[WebKit]:
     command = ["xvfb-run", "--auto-servernum", "WebKitWebDriver", f"--port={port}"]
     with programs.running(command, home / "webkit.log", env=os.environ | {"HOME": str(home), "TMPDIR": str(home)}, start_new_session=True) as driver:
         try:
-            driver.wait_until("the driver listens", lambda: http(port, "/status")[0] == 200)
+            driver.wait_until("the driver listens", lambda: Http("127.0.0.1", port, seconds=3).request("GET", "/status").status == 200)
             yield WebKit(port)
         finally:
             # The group also has the X server and the browser.

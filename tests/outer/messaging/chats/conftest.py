@@ -1,9 +1,9 @@
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from kit import webhook
 from kit.cluster import CALM, Cluster
 from messaging.chats.moderator import TIMEOUT_S, TOKEN, Moderator
 
@@ -21,11 +21,8 @@ SETTINGS = {
 
 
 @pytest.fixture(scope="package")
-def moderator() -> Iterator[Moderator]:
-    with Moderator() as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        yield server
-        server.shutdown()
+def moderator() -> Moderator:
+    return Moderator()
 
 
 @pytest.fixture(scope="package")
@@ -33,6 +30,6 @@ def cluster(magpie: Path, long: bool, moderator: Moderator) -> Iterator[Cluster]
     cluster = Cluster(magpie, 3, {} if long else CALM, SETTINGS).with_chats()
     token_file = cluster.home / "moderator"
     token_file.write_text(f"{TOKEN}\n")
-    with cluster.configure({"publish_check.url": f"http://127.0.0.1:{moderator.server_port}/", "publish_check.token_file": token_file}):
+    with webhook.serving(moderator.answer) as url, cluster.configure({"publish_check.url": url, "publish_check.token_file": token_file}):
         cluster.nodes[0].api.keep_history()
         yield cluster

@@ -12,7 +12,7 @@ from typing import Any
 
 import packets
 from kit import programs
-from kit.cluster import CALM
+from kit.cluster import CALM, partition_of
 from kit.mqtt.asynchronous import PATIENCE_S, AsyncClient
 from kit.mqtt.decoding import Packet
 from messaging.messenger.service import Service
@@ -130,11 +130,7 @@ def new_key() -> bytes:
 
 
 def name_in(partition: int, prefix: str) -> str:
-    """A random topic or client id in a partition, by the hash of `partition_of` in crates/data/state."""
-    while True:
-        name = prefix + secrets.token_hex(8)
-        value = 0xCBF29CE484222325
-        for byte in name.encode():
-            value = (value ^ byte) * 0x100000001B3 % 2**64
-        if ((value ^ value >> 32) * 0x9E3779B97F4A7C15 % 2**64 >> 32) % PARTITIONS == partition:
-            return name
+    """A random topic or client id in a partition."""
+    while partition_of(name := prefix + secrets.token_hex(8), PARTITIONS) != partition:
+        pass
+    return name

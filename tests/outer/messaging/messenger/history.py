@@ -58,7 +58,7 @@ class Device:
     """A connection that asks for history, and records its other deliveries by topic."""
 
     def __init__(self, service, user, client, password):
-        self.raw = Client(service.phones.port, client, properties=WANTS, username=user, password=password)
+        self.raw = Client(service.phones_port, client, properties=WANTS, username=user, password=password)
         self.live, self.request_ids = defaultdict(list), itertools.count()
 
     def receive(self):

@@ -14,10 +14,10 @@ from typing import Any
 import jwt
 
 import disks
-from balancer import balancer
 from kit import ROOT, programs
 from kit.api import Http, Response
 from kit.cluster import Cluster, free_ports
+from kit.haproxy import balancing
 from kit.messenger_page import PASSWORD
 from report import check, wait_until
 
@@ -66,7 +66,7 @@ class Service:
             return Http("127.0.0.1", port, seconds=3).request(method, target).status
 
         with self.cluster.keeping_home(), self.disks or contextlib.nullcontext(), self.cluster, contextlib.ExitStack() as self.ends:
-            self.phones = self.ends.enter_context(balancer(self.cluster.nodes))
+            self.phones_port = self.ends.enter_context(balancing(self.cluster, [node.mqtt for node in self.cluster.nodes]))
             for name in ("service.py", "push.py", "check.py"):
                 self.start(name)
             wait_until("the service answers", 30, lambda: status(self.port, "GET", "/") == 200)

@@ -1,18 +1,15 @@
 """The functions of docs/tutorials/messenger.md's service, with a stand-in for the broker that fails as it is told: what fails can be done again."""
 
-import contextlib
 import json
-import sqlite3
-import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from unittest.mock import patch
 
 import jwt
 import pytest
 
+from kit import webhook
 from kit.messenger_page import PASSWORD
-from messaging.messenger.modules import CHEAP_HASH, Example, Login
+from messaging.messenger.modules import Example, Login
 
 pytestmark = [pytest.mark.default, pytest.mark.story]
 
@@ -22,28 +19,10 @@ class Broker:
 
     def __init__(self):
         self.asked, self.failures = [], []
-        outer = self
 
-        class Handler(BaseHTTPRequestHandler):
-            def answer(self):
-                given = json.loads(self.rfile.read(int(self.headers.get("Content-Length") or 0)) or "{}")
-                outer.asked.append((self.command, self.path.removeprefix("/api/v1"), given))
-                status, answer = outer.answer(self.command, self.path, given)
-                body = json.dumps(answer).encode()
-                self.send_response(status)
-                self.send_header("Content-Length", str(len(body)))
-                self.end_headers()
-                self.wfile.write(body)
-
-            do_GET = do_POST = do_PUT = do_DELETE = answer
-
-            def log_message(self, *_):
-                pass
-
-        self.server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        threading.Thread(target=self.server.serve_forever, daemon=True).start()
-
-    def answer(self, method, path, given):
+    def answer(self, request, body):
+        method, path = request.command, request.path
+        self.asked.append((method, path.removeprefix("/api/v1"), json.loads(body or "{}")))
         for failure in self.failures:
             if failure[0] == method and failure[1] in path:
                 self.failures.remove(failure)
@@ -53,15 +32,10 @@ class Broker:
     def times(self, method, part):
         return sum(method == one[0] and part in one[1] for one in self.asked)
 
-    def close(self):
-        self.server.shutdown()
-        self.server.server_close()
-
 
 @pytest.fixture(scope="module")
 def broker():
-    with contextlib.closing(Broker()) as broker:
-        yield broker
+    return Broker()
 
 
 @pytest.fixture(scope="module")
@@ -71,7 +45,8 @@ def home(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def example(home, broker):
-    return Example(home, home / "alone.db", f"http://127.0.0.1:{broker.server.server_port}")
+    with webhook.serving(broker.answer) as url:
+        yield Example(home, home / "alone.db", url.removesuffix("/"))
 
 
 @pytest.fixture(scope="module")
@@ -236,16 +211,3 @@ def test_a_lost_database_gives_no_old_chat_or_name_to_a_stranger(home: Path, bro
     assert stranger("POST", "/api/chats", 200, name="chat")["id"] != chat, "a new group has the topic of an old one"
     broker.failures = [("GET", "/users/anna/memberships", 200, {"memberships": [{"filter": f"chat/{chat}"}], "next": None})]
     stranger("POST", "/api/users", 409, name="anna", password=PASSWORD)
-
-
-def test_a_database_of_release_0_6_keeps_its_accounts(home: Path, example: Example) -> None:
-    for file in home.glob("alone.db*"):
-        file.unlink()
-    with contextlib.closing(sqlite3.connect(home / "alone.db")) as old, old:
-        old.execute("CREATE TABLE users (name TEXT PRIMARY KEY, password TEXT NOT NULL)")
-        old.execute("CREATE TABLE phones (address TEXT PRIMARY KEY, user TEXT NOT NULL REFERENCES users)")
-        old.execute("INSERT INTO users VALUES ('old', ?)", [CHEAP_HASH])
-        old.execute("INSERT INTO phones VALUES ('phone', 'old')")
-    login = Login(example)
-    login("POST", "/api/login", 200, name="old", password=PASSWORD)
-    login("DELETE", "/api/users/me", 200, password=PASSWORD)

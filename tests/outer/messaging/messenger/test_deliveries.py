@@ -36,7 +36,7 @@ def test_a_member_cannot_read_other_chats_and_publishes_only_text(service):
     topic, access = f"chat/{chat}", person.ask("POST", "/api/token", client=None)
     other = "chat/" + Person(service, "stranger").ask("POST", "/api/chats", name="other chat")["id"]
     assert person.ask("GET", "/api/names") == {topic: "chat"}
-    with contextlib.closing(Client(service.phones.port, access["client"], username="mallory", password=access["token"])) as device:
+    with contextlib.closing(Client(service.phones_port, access["client"], username="mallory", password=access["token"])) as device:
         device.send(packets.subscribe(["chat/+", other, "user/stranger", "$events/push/+"]))
         codes = device.receive(packets.SUBACK).payload
         assert codes == b"\x87" * 4, f"SUBACK {codes.hex()}"
@@ -191,16 +191,18 @@ def test_an_observer_without_a_session_misses_nothing_while_it_is_connected(worl
     said = world.said
     owed = 0
     for observer in world.observers:
-        got = {topic: Counter(names) for topic, names in observer.got.items()}
+        arrivals = observer.names()
+        got = {topic: Counter(names) for topic, names in arrivals.items()}
         for (topic, sender, key), (_, first, answered) in said.items():
             times = got.get(topic, {}).get((sender, key), 0)
             assert times <= 1, f"{observer.name} got {key} {times} times"
-            if observer.client.was_there(first, answered + ARRIVES_WITHIN_S):
+            if observer.was_subscribed(first, answered + ARRIVES_WITHIN_S):
                 owed += 1
                 assert times == 1, f"{observer.name} misses {key} of {topic}"
-        for topic, names in observer.got.items():
+        for topic, names in arrivals.items():
             order = [said[topic, *name][0] for name in names if (topic, *name) in said]
             assert order == sorted(order), f"{observer.name} got {topic} out of order"
+    assert owed, "no observer was subscribed"
     print(f"{owed} deliveries to the observers")
 
 

@@ -146,7 +146,7 @@ def test_a_deleted_message_is_in_no_data_directory_after_a_forced_erasure(world)
 
     def connect(name):
         options = {"clean": False, "properties": packets.session_expiry(3600) + WANTS, "username": name, "password": access[name]["token"]}
-        return Client(service.phones.port, access[name]["client"], **options)
+        return Client(service.phones_port, access[name]["client"], **options)
 
     def found_in(node, text):
         """Files may vanish during the search, which is status 2."""

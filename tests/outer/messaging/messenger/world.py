@@ -26,7 +26,7 @@ class World:
 
     def __init__(self, service, push, random):
         self.service, self.push, self.random = service, push, random
-        self.fleet = Fleet(service.phones.port, random.random())
+        self.fleet = Fleet(service.phones_port, random.random())
         push.wake = self.fleet.push
         self.members = {}  # chat -> the users that never leave it
         self.owners = {}
@@ -94,9 +94,7 @@ class World:
         nodes = self.service.cluster.nodes
         self.observers = [Observer(self.service, node, version) for node, version in zip(nodes, (4, 5, 4), strict=True)]
         devices = self.fleet.devices.values()
-        wait_until(
-            "all devices are there", 60, lambda: all(device.connections for device in devices) and all(one.client.there.is_set() for one in self.observers)
-        )
+        wait_until("all devices are there", 60, lambda: all(device.connections for device in devices))
         print(f"{len(devices)} devices, clients per node {[node.status().get('clients') for node in nodes]}")
 
     def talk(self, seconds, meanwhile=lambda: None):
@@ -162,4 +160,4 @@ class World:
         self.fleet.close()
         self.events.close()
         for observer in self.observers:
-            observer.client.close()
+            observer.close()

@@ -8,10 +8,10 @@ import signal
 import subprocess
 from pathlib import Path
 
-from balancer import can_connect
 from kit import programs
 from kit.api import Api
 from kit.cluster import STEADY, free_ports
+from kit.ports import can_connect
 from messaging.messenger.service import EXAMPLE
 from report import check, wait_until
 

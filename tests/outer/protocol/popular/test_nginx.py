@@ -6,10 +6,8 @@ nginx connects from 127.0.0.1. Each client has another address of the loopback n
 import contextlib
 import functools
 import http.client
-import http.server
 import json
 import ssl
-import threading
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,8 +19,9 @@ from clients import ANSWER_S
 from doors import Door
 from kit import manual
 from kit.cluster import CALM, Cluster, await_log, free_ports
+from kit.ports import is_free
 from kit.programs import running
-from nodes import is_free
+from kit.webhook import serving
 from report import wait_until
 
 pytestmark = pytest.mark.default
@@ -46,20 +45,10 @@ http {
 """
 
 
-class Authenticator(http.server.BaseHTTPRequestHandler):
+def authenticate(_: object, body: bytes) -> tuple[int, object]:
     """An HTTP authenticator that accepts a user name only if it is the client's address."""
-
-    def do_POST(self) -> None:
-        request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        body = json.dumps({"result": "allow" if request["username"] in (None, request["address"]) else "deny"}).encode()
-        self.send_response(200)
-        self.send_header("Content-Type", "application/json")
-        self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, *_: object) -> None:
-        pass
+    request = json.loads(body)
+    return 200, {"result": "allow" if request["username"] in (None, request["address"]) else "deny"}
 
 
 @dataclass
@@ -124,9 +113,6 @@ def site(magpie: Path) -> Iterator[Site]:
     home = cluster.home
     node_ports = cluster.listen("ws")
     port = free_ports(1)
-    authenticator = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Authenticator)
-    threading.Thread(target=authenticator.serve_forever, daemon=True).start()
-    cluster.configure({"auth.http_url": f"http://127.0.0.1:{authenticator.server_port}/"})
     (home / "magpie.toml").write_text(snippet("toml", {"10.0.0.5": "127.0.0.1"}))
     replacements = {"listen 443": f"listen 127.0.0.1:{port}", "/etc/nginx/tls": home}
     for node, node_port in zip(cluster.nodes, node_ports, strict=True):
@@ -135,7 +121,7 @@ def site(magpie: Path) -> Iterator[Site]:
     (home / "mqtt.conf").write_text(snippet("nginx", replacements))
     (home / "nginx.conf").write_text(MAIN)
     command = ["/usr/sbin/nginx", "-e", "stderr", "-p", home, "-c", "nginx.conf"]
-    with authenticator, cluster, running(command, home / "nginx.log") as nginx:
+    with serving(authenticate) as url, cluster.configure({"auth.http_url": url}), running(command, home / "nginx.log") as nginx:
         nginx.wait_until("nginx listens", lambda: not is_free(port))
         yield Site(cluster, port, int(node_ports[0]))
 

@@ -7,22 +7,11 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 from kit.cluster import Node
-from kit.mqtt.blocking import Client
+from kit.load import Load
 from report import check
 
 # The rate of the probes, which sample time evenly: one that is held up also counts for those that it kept from being sent.
 PROBE_EVERY_S = 0.02
-
-
-def probe_acknowledgements(client: Client, stop: threading.Event) -> list[float]:
-    waits, due = [], time.monotonic()
-    while not stop.wait(max(due - time.monotonic(), 0)):
-        began = time.monotonic()
-        client.publish(f"probe/{len(waits) % 97}", b"x", seconds=60)
-        while due <= (now := time.monotonic()):
-            waits.append(now - max(due, began))
-            due += PROBE_EVERY_S
-    return waits
 
 
 def probe_readiness(node: Node, stop: threading.Event) -> list[str]:
@@ -37,16 +26,15 @@ def probe_readiness(node: Node, stop: threading.Event) -> list[str]:
 @contextlib.contextmanager
 def probed(nodes: list[Node], phase: str) -> Iterator[None]:
     """Prints the latency of acknowledgements during the block, and fails if a node was not ready."""
-    stop, began = threading.Event(), time.monotonic()
-    clients = [Client(node.mqtt, f"probe-{node.name}-{phase}", 4) for node in nodes]
-    with ThreadPoolExecutor(2 * len(nodes)) as pool:
-        publishers = [pool.submit(probe_acknowledgements, client, stop) for client in clients]
+    stop = threading.Event()
+    with Load(nodes, PROBE_EVERY_S, patience_s=60, has_subscriber=False) as load, ThreadPoolExecutor(len(nodes)) as pool:
+        began = time.monotonic()
         checkers = [pool.submit(probe_readiness, node, stop) for node in nodes]
         try:
             yield
         finally:
             stop.set()
-    waits = sorted(wait for it in publishers for wait in it.result())
+    waits = sorted(wait - missed * PROBE_EVERY_S for wait in load.waits_s for missed in range(1 + int(wait / PROBE_EVERY_S)))
     failures = [failure for it in checkers for failure in it.result()]
     print(f"{phase}: {time.monotonic() - began:.1f} s, PUBACK p99 {waits[len(waits) * 99 // 100] * 1000:.0f} ms, max {waits[-1] * 1000:.0f} ms")
     check(not failures, f"{len(failures)} readiness checks failed, first {failures[:1]}")

@@ -9,7 +9,7 @@ import pytest
 import disks
 from kit.programs import output_or_none
 from resilience.slow.load import OPERATIONS
-from resilience.slow.rig import Rig
+from resilience.slow.rig import BalancedCluster
 from resilience.slow.trial import Result
 
 COLUMNS = ("Fault", *OPERATIONS, "Slowest", "Failed", "Leaves", "Returns", "Alarm")
@@ -33,7 +33,7 @@ def has_disks():
 
 
 @pytest.fixture
-def rig(magpie, seed, count, has_disks, own_network):
+def cluster(magpie, seed, count, has_disks, own_network):
     if missing := [tool for tool in ("haproxy", "nft") if not shutil.which(tool)]:
         pytest.skip(f"it needs {', '.join(missing)}")
     if output_or_none(["unshare", "--net", "ip", "tuntap", "add", "mode", "tun"]) is None:
@@ -42,7 +42,7 @@ def rig(magpie, seed, count, has_disks, own_network):
         pytest.skip(reason)
     random.seed(seed)
     with contextlib.ExitStack() as stack:
-        yield Rig(magpie, count, has_disks, stack)
+        yield BalancedCluster(magpie, count, has_disks, stack)
 
 
 @pytest.fixture

@@ -19,7 +19,8 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
-from network import Network, run
+from kit.programs import run
+from network import Network
 from report import check
 
 TUNSETIFF = 0x400454CA
@@ -77,7 +78,7 @@ class Links:
     def _route(self, verb: str, routes: Routes) -> None:
         for host, namespace in self.namespaces.items():
             commands = "".join(f"route {verb} {receiver} dev {DEVICE}\n" for sender, receiver in routes if sender == host)
-            run("ip", "-n", namespace, "-batch", "-", given=commands)
+            run(["ip", "-n", namespace, "-batch", "-"], stdin=commands)
 
     def _carry(self) -> None:
         in_flight: list[tuple[float, int, str, bytes]] = []
@@ -100,9 +101,9 @@ class Links:
 def tun_device(host: str, namespace: str) -> Iterator[int]:
     with open("/dev/net/tun", "r+b", buffering=0) as device:
         fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", DEVICE.encode(), IFF_TUN_NO_PI))
-        run("ip", "link", "set", DEVICE, "netns", namespace)
-        run("ip", "-n", namespace, "address", "add", host, "dev", DEVICE)
-        run("ip", "-n", namespace, "link", "set", DEVICE, "txqueuelen", "10000", "up")
+        run(["ip", "link", "set", DEVICE, "netns", namespace])
+        run(["ip", "-n", namespace, "address", "add", host, "dev", DEVICE])
+        run(["ip", "-n", namespace, "link", "set", DEVICE, "txqueuelen", "10000", "up"])
         # A reply may leave by another device than its request came in.
-        run("ip", "netns", "exec", namespace, "tee", "/proc/sys/net/ipv4/conf/all/rp_filter", given="2")
+        run(["ip", "netns", "exec", namespace, "tee", "/proc/sys/net/ipv4/conf/all/rp_filter"], stdin="2")
         yield device.fileno()

@@ -20,7 +20,7 @@ from kit.logins import token
 from kit.mqtt.asynchronous import AsyncClient
 from kit.mqtt.decoding import Packet
 from report import Failure, check
-from resilience.slow.rig import Rig, api
+from resilience.slow.rig import BalancedCluster, api
 
 OPERATIONS = ("CONNECT", "SUBSCRIBE", "Chat list", "PUBACK", "Delivery", "Join", "Leave")
 CHATS = [f"chat/{number}" for number in range(16)]
@@ -43,12 +43,12 @@ class Device(AsyncClient):
         self.chat_list: dict[str, Any] | None = None
         self.close_reason = "no DISCONNECT"
 
-    async def dial(self, rig: Rig, node: Node | None = None) -> Self:
+    async def dial(self, cluster: BalancedCluster, node: Node | None = None) -> Self:
         """Opens a connection to the given node, or else through the load balancer."""
-        await (self.open(rig.plain_port, node.host) if node else self.open(rig.balancer.port))
+        await (self.open(cluster.plain_port, node.host) if node else self.open(cluster.balancer.port))
         self.node = node
         while not self.node and not self.closed.done():
-            self.node = await rig.balancer.node_of(self.transport.get_extra_info("sockname")[1])
+            self.node = await cluster.balancer.node_of(self.transport.get_extra_info("sockname")[1])
         return self
 
     async def log_in(self, user: str, keep_alive_s: int = 0, has_will: bool = False) -> None:
@@ -107,11 +107,11 @@ class Sample:
     error: str | None
 
 
-class Load:
+class Traffic:
     """Only the clients of the `healthy` nodes are measured."""
 
-    def __init__(self, rig: Rig, healthy: list[Node]) -> None:
-        self.rig = rig
+    def __init__(self, cluster: BalancedCluster, healthy: list[Node]) -> None:
+        self.cluster = cluster
         self.healthy = healthy
         self.residents: list[Device] = []
         self.listeners: dict[Node, Device] = {}
@@ -123,12 +123,12 @@ class Load:
         memberships = [(user, chat) for user, chats in (USERS | {"listener": CHATS}).items() for chat in chats]
         await asyncio.to_thread(self.healthy[0].api.join, memberships)
         # The load balancer lists each node four times.
-        for number in range(4 * len(self.rig.nodes)):
-            device = await Device(f"resident{number}").dial(self.rig)
+        for number in range(4 * len(self.cluster.nodes)):
+            device = await Device(f"resident{number}").dial(self.cluster)
             is_listener = self.listeners.setdefault(device.node, device) is device
             await device.log_in("listener" if is_listener else "idle", KEEP_ALIVE_S, has_will=True)
             self.residents.append(device)
-        check(set(self.listeners) == set(self.rig.nodes), "the load balancer left out a node")
+        check(set(self.listeners) == set(self.cluster.nodes), "the load balancer left out a node")
 
     async def ping(self) -> None:
         while True:
@@ -160,7 +160,7 @@ class Load:
 
     async def _visit(self, name: str) -> None:
         user, chats = random.choice(list(USERS.items()))
-        device = await Device(name).dial(self.rig)
+        device = await Device(name).dial(self.cluster)
         with contextlib.closing(device.transport), contextlib.suppress(Failure):
             if device.node and device.node not in self.healthy:
                 return
@@ -202,10 +202,10 @@ class Load:
 
     async def wills(self) -> set[str]:
         """Returns the clients whose wills were published. A canary shows that wills arrive."""
-        reader = await Device("will-reader").dial(self.rig, self.healthy[0])
+        reader = await Device("will-reader").dial(self.cluster, self.healthy[0])
         await reader.log_in("idle")
         await reader.subscribe("wills/#")
-        canary = await Device("canary").dial(self.rig, self.healthy[0])
+        canary = await Device("canary").dial(self.cluster, self.healthy[0])
         await canary.log_in("idle", has_will=True)
         canary.transport.abort()
         await reader.expect(b"canary")
@@ -216,7 +216,7 @@ class Load:
         check(self.acknowledged, "no message was acknowledged")
         for listener in self.listeners.values():
             if listener.closed.done():
-                await listener.dial(self.rig)
+                await listener.dial(self.cluster)
                 await listener.log_in("listener")
             await error_of(listener.expect(*self.acknowledged))
         return sum(len(self.acknowledged - listener.payloads) for listener in self.listeners.values())

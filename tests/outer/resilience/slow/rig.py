@@ -15,22 +15,24 @@ from report import wait_until
 from resilience.slow.links import Links
 
 
-class Rig:
+class BalancedCluster(Cluster):
+    """Starts at once, and runs until `stack` is closed."""
+
     def __init__(self, magpie: Path, count: int, has_disks: bool, stack: contextlib.ExitStack) -> None:
         network = stack.enter_context(Network(count))
         self.links = Links(network, stack)
-        self.cluster = Cluster(magpie, count, settings={"proxy_protocol": True}, network=network).with_chats()
-        self.nodes = self.cluster.nodes
-        stack.enter_context(self.cluster.keeping_home())
-        self.disks = stack.enter_context(Disks(self.cluster)).by_node if has_disks else {}
+        super().__init__(magpie, count, settings={"proxy_protocol": True}, network=network)
+        self.with_chats()
+        stack.enter_context(self.keeping_home())
+        self.disks = stack.enter_context(Disks(self)).by_node if has_disks else {}
         # Clients use this port to bypass the load balancer.
         self.plain_port = free_ports(1)
         for node in self.nodes:
             node.environment["MAGPIE_MQTT_PLAIN_LISTEN"] = f"{node.host}:{self.plain_port}"
-        stack.enter_context(self.cluster)
+        stack.enter_context(self)
         for node in self.nodes:
             stack.callback(node.kill)
-        self.balancer = Balancer(self.cluster, stack)
+        self.balancer = Balancer(self, stack)
         self.nodes[0].api.keep_history(for_s=86_400, bytes_max=1 << 28)
         wait_until("every node leads a partition", 60, lambda: all(node.leads() - {"control"} for node in self.nodes), every=0.5)
 

@@ -10,7 +10,7 @@ import packets
 from kit.cluster import Node
 from resilience.slow.impairments import Fault, hung_disk, intermittent, killed, link, stopped
 from resilience.slow.load import CHATS, Device, error_of
-from resilience.slow.rig import Rig, api, groups, health, terms
+from resilience.slow.rig import BalancedCluster, api, groups, health, terms
 from resilience.slow.trial import Trial, case, slowest_ms
 
 pytestmark = pytest.mark.release
@@ -55,15 +55,15 @@ def one_of(count: int, name: str, fault: Fault, cause: str | None, leads_control
     one_of(5, "starved CPU", STARVED_CPU, "cpu"),
 ])
 @case
-async def test_an_impaired_node_does_not_harm_the_clients_of_the_others(rig, result, name, fault, cause, leads_control):
+async def test_an_impaired_node_does_not_harm_the_clients_of_the_others(cluster, result, name, fault, cause, leads_control):
     """Without a cause, the node is dead rather than slow."""
     result.row["Fault"] = name
-    victim = rig.victim(leads_control)
-    trial = Trial(rig, result, victim)
+    victim = cluster.victim(leads_control)
+    trial = Trial(cluster, result, victim)
     async with trial.running(has_bulk=fault is NARROW_LINK):
         standing = await alarms_about(victim, trial.healthy[0])
         first_terms = await terms(trial.healthy)
-        with fault(rig, [victim]):
+        with fault(cluster, [victim]):
             await asyncio.sleep(GRACE_S + MEASURE_S)
             print(f"{await terms(trial.healthy) - first_terms} new terms")
             await check_excluded(trial, victim)
@@ -109,7 +109,7 @@ async def check_alarm(trial: Trial, victim: Node, cause: str | None, standing: l
 
 async def check_serves(trial: Trial, victim: Node) -> None:
     trial.result.expect(not any(await verdict(victim, trial.healthy[0])), f"{victim.name} still counts as slow after its return")
-    error = await error_of(publish_on(trial.rig, victim, "user0", b"returned"))
+    error = await error_of(publish_on(trial.cluster, victim, "user0", b"returned"))
     trial.result.expect(error is None, f"{victim.name} does not serve after its return: {error}")
     if error is None:
         trial.load.acknowledged.add(b"returned")
@@ -125,8 +125,8 @@ async def verdict(node: Node, asked: Node) -> tuple[str | None, bool | None]:
     return member.get("slow"), member.get("set_aside")
 
 
-async def publish_on(rig: Rig, node: Node, user: str, payload: bytes) -> Device:
-    device = await Device(f"{user}-{payload.decode()}").dial(rig, node)
+async def publish_on(cluster: BalancedCluster, node: Node, user: str, payload: bytes) -> Device:
+    device = await Device(f"{user}-{payload.decode()}").dial(cluster, node)
     await device.log_in(user)
     await device.publish(CHATS[0], payload)
     return device
@@ -134,13 +134,13 @@ async def publish_on(rig: Rig, node: Node, user: str, payload: bytes) -> Device:
 
 @pytest.mark.parametrize(("has_disks", "has_election"), [(True, False), (True, True)], ids=["no_election", "election"])
 @case
-async def test_a_ban_holds_on_a_node_with_a_hung_disk(rig, result, has_election):
+async def test_a_ban_holds_on_a_node_with_a_hung_disk(cluster, result, has_election):
     """The node cannot store the ban. Meanwhile, the other nodes report that they must not be stopped."""
-    victim = rig.victim(leads_control=True)
-    trial = Trial(rig, result, victim)
+    victim = cluster.victim(leads_control=True)
+    trial = Trial(cluster, result, victim)
 
     async def log_in_again() -> None:
-        device = await Device("returning").dial(rig, victim)
+        device = await Device("returning").dial(cluster, victim)
         await device.log_in("banned")
 
     async def expect_stoppable(expected: int) -> None:
@@ -150,13 +150,13 @@ async def test_a_ban_holds_on_a_node_with_a_hung_disk(rig, result, has_election)
 
     async with trial.running():
         await api(victim, "POST", "/memberships", {"add": [{"user": "banned", "filter": CHATS[0], "publish": True}]})
-        established = await publish_on(rig, victim, "banned", b"allowed")
+        established = await publish_on(cluster, victim, "banned", b"allowed")
         trial.load.acknowledged.add(b"allowed")
         await expect_stoppable(200)
-        with hung_disk(rig, [victim]):
+        with hung_disk(cluster, [victim]):
             if has_election:
                 # The node cannot store the new term, so it applies no further entry.
-                with stopped(rig, [victim]):
+                with stopped(cluster, [victim]):
                     await asyncio.sleep(ELECTION_S)
             await api(trial.healthy[0], "PUT", "/bans/user:banned", {})
             await asyncio.sleep(LEASE_OVER_S)
@@ -185,18 +185,18 @@ async def check_operator(victim: Node, trial: Trial) -> None:
 
 
 @case
-async def test_no_operation_waits_for_a_distant_node_that_is_drained(rig, result):
+async def test_no_operation_waits_for_a_distant_node_that_is_drained(cluster, result):
     result.row["Fault"] = "1 of 3: drained, 300 ms link"
-    victim = rig.victim(leads_control=False)
-    trial = Trial(rig, result, victim)
+    victim = cluster.victim(leads_control=False)
+    trial = Trial(cluster, result, victim)
     async with trial.running():
         await api(victim, "POST", "/drain", status=202)
-        with link(300)(rig, [victim]):
+        with link(300)(cluster, [victim]):
             await asyncio.sleep(GRACE_S + MEASURE_S)
             await check_excluded(trial, victim)
         healed = time.monotonic()
         await api(victim, "DELETE", "/drain", status=202)
         result.row["Returns"] = f"{await trial.all_serving():.0f} s"
-        await publish_on(rig, victim, "user0", b"returned")
+        await publish_on(cluster, victim, "user0", b"returned")
     trial.expect_no_failure(trial.onset + GRACE_S)
     trial.tabulate(trial.onset + GRACE_S, healed)

@@ -28,10 +28,10 @@ AFTERMATH_S = 12
     pytest.param(stopped, 15, id="all_processes_stall_for_15_s"),
 ])
 @case
-async def test_a_hiccup_closes_no_idle_client(rig, result, fault, seconds):
-    trial = Trial(rig, result)
+async def test_a_hiccup_closes_no_idle_client(cluster, result, fault, seconds):
+    trial = Trial(cluster, result)
     async with trial.running():
-        with fault(rig, rig.nodes):
+        with fault(cluster, cluster.nodes):
             await asyncio.sleep(seconds)
         await asyncio.sleep(AFTERMATH_S)
         await trial.all_serving()
@@ -42,13 +42,13 @@ async def test_a_hiccup_closes_no_idle_client(rig, result, fault, seconds):
 
 @pytest.mark.parametrize(("round_trip_ms", "on_all_links"), [(100, False), (50, True)], ids=["100_ms_to_one_node", "50_ms_on_all_links"])
 @case
-async def test_a_burst_of_connects_is_admitted_under_latency(rig, result, round_trip_ms, on_all_links):
+async def test_a_burst_of_connects_is_admitted_under_latency(cluster, result, round_trip_ms, on_all_links):
     """The first burst comes before a distant node can be set aside, and the second after."""
-    victim = rig.victim(leads_control=False)
-    node = rig.cluster.others(victim)[0]
+    victim = cluster.victim(leads_control=False)
+    node = cluster.others(victim)[0]
 
     async def burst(phase: str) -> None:
-        devices = [await Device(f"{phase} {number}").dial(rig, node) for number in range(CONNECTS)]
+        devices = [await Device(f"{phase} {number}").dial(cluster, node) for number in range(CONNECTS)]
         began = time.monotonic()
         errors = Counter(filter(None, await asyncio.gather(*(error_of(it.log_in(f"user{at}")) for at, it in enumerate(devices)))))
         print(f"{phase}: {time.monotonic() - began:.1f} s")
@@ -56,7 +56,7 @@ async def test_a_burst_of_connects_is_admitted_under_latency(rig, result, round_
 
     await burst("without latency")
     assert not result.problems, "this build or machine is too slow for the burst, even without latency"
-    with link(round_trip_ms)(rig, rig.nodes if on_all_links else [victim]):
+    with link(round_trip_ms)(cluster, cluster.nodes if on_all_links else [victim]):
         await asyncio.sleep(3)
         await burst("early")
         await asyncio.sleep(12)
@@ -64,14 +64,14 @@ async def test_a_burst_of_connects_is_admitted_under_latency(rig, result, round_
 
 
 @case
-async def test_300_ms_on_all_links_cause_no_election(rig, result):
+async def test_300_ms_on_all_links_cause_no_election(cluster, result):
     # The leaderships of a new cluster are still moving to their preferred nodes.
     before = None
-    while before != (before := await terms(rig.nodes)):
+    while before != (before := await terms(cluster.nodes)):
         await asyncio.sleep(4)
-    with link(300)(rig, rig.nodes):
+    with link(300)(cluster, cluster.nodes):
         await asyncio.sleep(40)
-        new = await terms(rig.nodes) - before
+        new = await terms(cluster.nodes) - before
     result.expect(new == 0, f"an idle cluster had {new} new terms in 40 s")
 
 
@@ -81,10 +81,10 @@ async def test_300_ms_on_all_links_cause_no_election(rig, result):
     pytest.param(intermittent(stopped, on_s=0.15, off_s=0.05), False, id="cpus"),
 ])
 @case
-async def test_equally_slow_nodes_raise_no_alarm(rig, result, fault):
-    trial = Trial(rig, result)
+async def test_equally_slow_nodes_raise_no_alarm(cluster, result, fault):
+    trial = Trial(cluster, result)
     async with trial.running():
-        with fault(rig, rig.nodes):
+        with fault(cluster, cluster.nodes):
             await asyncio.sleep(OBSERVE_S)
         # The nodes' ratings do not all recover at the same moment.
         await asyncio.sleep(AFTERMATH_S)
@@ -98,10 +98,10 @@ async def test_equally_slow_nodes_raise_no_alarm(rig, result, fault):
     pytest.param("storm --clients=2000", "connected", 2, id="reconnect_storm"),
 ])
 @case
-async def test_an_overload_raises_no_alarm(rig, result, benchmark, evidence, rounds):
+async def test_an_overload_raises_no_alarm(cluster, result, benchmark, evidence, rounds):
     """Visitors may be refused. `evidence` is the field of the benchmark's report that shows work."""
-    command = [rig.cluster.magpie, "bench", *benchmark.split(), "--json", f"--hosts=127.0.0.1:{rig.balancer.port}", f"--duration={OBSERVE_S // rounds}s"]
-    trial = Trial(rig, result)
+    command = [cluster.magpie, "bench", *benchmark.split(), "--json", f"--hosts=127.0.0.1:{cluster.balancer.port}", f"--duration={OBSERVE_S // rounds}s"]
+    trial = Trial(cluster, result)
     async with trial.running():
         for _ in range(rounds):
             report = json.loads(await asyncio.to_thread(output, command, 120))

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 
 from kit.cluster import Node
 from report import check
-from resilience.slow.load import OPERATIONS, Load, Sample
-from resilience.slow.rig import Rig, api, health
+from resilience.slow.load import OPERATIONS, Sample, Traffic
+from resilience.slow.rig import BalancedCluster, api, health
 
 CASE_LIMIT_S = 300
 BASELINE_S = 8
@@ -52,11 +52,11 @@ def case(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
 
 
 class Trial:
-    def __init__(self, rig: Rig, result: Result, victim: Node | None = None) -> None:
-        self.rig = rig
+    def __init__(self, cluster: BalancedCluster, result: Result, victim: Node | None = None) -> None:
+        self.cluster = cluster
         self.result = result
-        self.healthy = rig.cluster.others(victim)
-        self.load = Load(rig, self.healthy)
+        self.healthy = cluster.others(victim)
+        self.load = Traffic(cluster, self.healthy)
         self.onset = 0.0
         # The nodes that are out of the load balancer, and since when.
         self.out_since: dict[Node, float] = {}
@@ -86,7 +86,7 @@ class Trial:
 
     async def _watch_balancer(self) -> None:
         while True:
-            out = set(self.rig.nodes) - await self.rig.balancer.serving()
+            out = set(self.cluster.nodes) - await self.cluster.balancer.serving()
             self.out_since = {node: self.out_since.get(node, time.monotonic()) for node in out}
             await asyncio.sleep(0.25)
 

@@ -10,9 +10,8 @@ from pathlib import Path
 import pytest
 
 import packets
-from failpoints import PARTITIONS, leader_of, partition_of
 from kit import programs
-from kit.cluster import Cluster, Node, free_ports
+from kit.cluster import DEFAULT_PARTITIONS, Cluster, Node, free_ports, partition_of
 from kit.logins import Service
 from kit.mqtt.blocking import Client
 from network import Network
@@ -86,7 +85,7 @@ def test_a_node_restarts_although_its_program_was_replaced(magpie, tmp_path):
 def test_a_silent_leader_closes_no_client_of_the_other_nodes(magpie):
     """The election timeout is the one that the manual gives for slow disks."""
     with Cluster(magpie, settings={"cluster.election_timeout": "2s"}) as cluster:
-        leader = leader_of(cluster, "control")
+        leader = cluster.leader_of("control")
         clients = [Client(node.mqtt, f"at-{node.name}") for node in cluster.others(leader)]
         leader.signal(signal.SIGSTOP)
         frozen = time.monotonic()
@@ -180,9 +179,9 @@ def find_reader(cluster):
     """A node, a partition that has no replica there, and the partition's leader."""
     for _ in range(200):
         for reader in cluster.nodes:
-            for partition in map(str, range(PARTITIONS)):
+            for partition in map(str, range(DEFAULT_PARTITIONS)):
                 if partition not in reader.replicas():
-                    return reader, partition, leader_of(cluster, partition)
+                    return reader, partition, cluster.leader_of(partition)
         time.sleep(0.05)
     raise Failure("every node has a replica of everything")
 

@@ -53,7 +53,7 @@ class Inbox:
             await asyncio.sleep(0.05)
 
 
-class Load:
+class Rounds:
     def __init__(self, nodes, shape, random):
         self.nodes, self.shape, self.random = nodes, shape, random
         self.numbers = itertools.count()

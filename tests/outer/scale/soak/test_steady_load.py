@@ -12,7 +12,7 @@ import pytest
 from kit import webhook
 from kit.cluster import Cluster
 from report import Failure, wait_until
-from scale.soak.load import SUPERUSER, Load, Shape
+from scale.soak.load import SUPERUSER, Rounds, Shape
 from scale.soak.usage import MIB, gauges, history_files, in_mib, peak, sampling
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(8100)]
@@ -78,7 +78,7 @@ def cluster(magpie, long, shape, receiver):
 
 @pytest.fixture(scope="module")
 def load(cluster, shape, random):
-    return Load(cluster.nodes, shape, random)
+    return Rounds(cluster.nodes, shape, random)
 
 
 @pytest.fixture(scope="module")

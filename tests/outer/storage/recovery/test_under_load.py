@@ -9,11 +9,10 @@ from collections import namedtuple
 
 import pytest
 
-import packets
 from durable_clients import Client, Publisher, Subscriber
 from durable_rig import Rig, told
 from kit.api import path
-from kit.cluster import Cluster
+from kit.cluster import Cluster, partition_of
 from kit.mqtt import blocking
 from report import Failure, wait_until
 from storage.inspection import wait_replicated
@@ -45,7 +44,7 @@ class Worker(Client):
         self.done.add((publisher.decode(), int(number)))
 
 
-class Load(Rig):
+class WithShareGroup(Rig):
     """Adds two workers, a member that never acknowledges, and clients whose wills become due only with the cluster's loss."""
 
     def __init__(self, cluster, random):
@@ -66,7 +65,7 @@ class Load(Rig):
         super().start()
         self.parked = [f"parked{number}" for number in range(len(self.cluster.nodes))]
         pairs = zip(self.cluster.nodes, self.parked)
-        self.sockets = [stuck, *(packets.connected(node.mqtt, name, keep_alive_s=0, will=("will/parked", name, 1, False)) for node, name in pairs)]
+        self.sockets = [stuck, *(blocking.Client(node.mqtt, name, keep_alive_s=0, will=("will/parked", name, 1, False)) for node, name in pairs)]
 
     def stop(self):
         super().stop()
@@ -152,14 +151,6 @@ def history_of(node, topic):
     return [message for page in node.api.pages(path("messages", topic), limit=1000, **{"from": 0}) for message in page["messages"]]
 
 
-def partition_of(topic):
-    """As `partition_of` in crates/data/state, for 8 partitions."""
-    value = 0xCBF29CE484222325
-    for byte in topic.encode():
-        value = (value ^ byte) * 0x100000001B3 % 2**64
-    return ((value ^ value >> 32) * 0x9E3779B97F4A7C15 % 2**64 >> 32) % 8
-
-
 def backup_while_a_node_dies(random, cluster):
     first, victim = cluster.nodes[0], random.choice(cluster.nodes[1:])
     backup = cluster.home / "backup"
@@ -215,7 +206,7 @@ def wait_history_copied(nodes):
 def test_all_promises_hold_after_a_restore(magpie, long, random, _round, count, before_the_loss, partitions):
     settings = TRIMMING if long else {}
     old = Cluster(magpie, count, settings=settings)
-    load = Load(old, random)
+    load = WithShareGroup(old, random)
     with old.keeping_home():
         try:
             with old:
