@@ -1,7 +1,8 @@
 """Three nodes of 512 MiB, in which one client stores as much as they accept.
 
 The cluster must refuse it, and no node may be killed. A node restarts at the ceiling, and a higher limit ends the refusals.
-The data of release 0.6.0, which had no ceiling, is kept, and meets no refusal if it took under 70 % of the limit.
+The data of release 0.6.0, which had no ceiling, is kept, and meets no refusal if it took under 70 % of the limit. With more data than its budget
+allows, the upgraded node waits for the operator.
 The suite needs root and cgroups. The simulation checks in the default tier what is refused, and that nothing is lost.
 """
 
@@ -45,10 +46,6 @@ def shares(node: Node) -> float:
     return node.api.metric("magpie_replica_memory_share_bytes")
 
 
-def alarms(node: Node) -> set[tuple[str, str | None]]:
-    return {(it["kind"], it["subject"]) for it in node.api.alarms()}
-
-
 def estimate(node: Node) -> float:
     return node.api.metric("magpie_replica_memory_bytes")
 
@@ -72,7 +69,7 @@ def test_the_cluster_refuses_growth_until_its_limit_is_raised(magpie: Path, load
         wait_until("the budgets are offered", PATIENCE_S, lambda: shares(first) == BUDGET)
         fill(load(first, "before"))
         assert 0.9 * BUDGET < estimate(first) < 1.1 * BUDGET
-        assert {("memory_low", part), ("memory_refusals", None)} <= alarms(first)
+        assert {("memory_low", part), ("memory_refusals", None)} <= first.alarms()
         first.await_log("has used its share of memory_max")
         print(f"{estimate(first) / 2**20:.0f} MiB are estimated, and the nodes use {[it.used_bytes() >> 20 for it in groups]} MiB")
 
@@ -93,7 +90,7 @@ def test_the_cluster_refuses_growth_until_its_limit_is_raised(magpie: Path, load
             node.start()
             cluster.wait_ready(PATIENCE_S)
         wait_until("the shares rise", PATIENCE_S, lambda: shares(first) > 2.9 * BUDGET)
-        wait_until("the alarm ends", PATIENCE_S, lambda: "memory_low" not in dict(alarms(first)), every=0.5)
+        wait_until("the alarm ends", PATIENCE_S, lambda: "memory_low" not in dict(first.alarms()), every=0.5)
         rounds = load(first, "after")
         wait_until("the refusals end", 10, lambda: QUOTA_EXCEEDED not in next(rounds))
 
@@ -121,7 +118,7 @@ def test_a_small_replacement_copies_only_what_fits(magpie: Path) -> None:
         groups[2].set_limit(LIMIT)
         groups[2].peak_bytes = 0
         last.start()
-        wait_until("an alarm names the missing replicas", PATIENCE_S, lambda: ("memory_low", "replicas") in alarms(first), every=1)
+        wait_until("an alarm names the missing replicas", PATIENCE_S, lambda: ("memory_low", "replicas") in first.alarms(), every=1)
         wait_until("the others are copied", PATIENCE_S, lambda: BUDGET / 2 < estimate(last) < 1.2 * BUDGET, every=1)
         assert any(f"{last.name}, which has the least" in it["text"] for it in first.api.alarms())
         cgroups.check_within_limits(groups)
@@ -149,15 +146,18 @@ def without_ceiling(magpie: Path, limit_bytes: int) -> Iterator[tuple[Cluster, c
         yield cluster, group
 
 
-def upgrade(cluster: Cluster, group: cgroups.Cgroup) -> None:
+def replace_binary(cluster: Cluster, group: cgroups.Cgroup) -> None:
     [node] = cluster.nodes
     node.stop()
     node.run_by(cluster.magpie, {})
     group.peak_bytes = 0
     group.set_limit(LIMIT)
     node.start()
+
+
+def await_budget(cluster: Cluster, group: cgroups.Cgroup) -> None:
+    [node] = cluster.nodes
     cluster.wait_ready(PATIENCE_S)
-    node.ctl("upgrade")
     node.await_log("offering memory", seconds=PATIENCE_S)
     # The partitions report their uses, and then commit their shares.
     time.sleep(5)
@@ -172,7 +172,8 @@ def test_data_under_70_percent_of_the_limit_meets_no_refusal(magpie: Path, load:
             # A limit of that release may come first.
             if QUOTA_EXCEEDED in codes or group.used_bytes() >= 0.69 * LIMIT:
                 break
-        upgrade(cluster, group)
+        replace_binary(cluster, group)
+        await_budget(cluster, group)
         for _ in itertools.islice(load(node, "after"), 10):
             assert node.api.metric("magpie_memory_refusals_total") == 0
 
@@ -181,8 +182,12 @@ def test_data_above_the_ceiling_is_kept(magpie: Path) -> None:
     with without_ceiling(magpie, 2 * LIMIT) as (cluster, group):
         [node] = cluster.nodes
         assert all(it == {0} for it in itertools.islice(loads.retained(node, "before"), 200))
-        upgrade(cluster, group)
+        replace_binary(cluster, group)
+        wait_until("the node waits for the operator", PATIENCE_S, lambda: "memory_max" in node.readiness()[1])
+        assert not node.is_ready()
+        node.ctl("upgrade")
+        await_budget(cluster, group)
         assert estimate(node) > 1.4 * BUDGET
         assert node.api.metric("magpie_retained_messages") == 200 * 24
-        assert ("memory_low", "retained") in alarms(node)
+        assert ("memory_low", "retained") in node.alarms()
         assert next(loads.retained(node, "after")) == {QUOTA_EXCEEDED}
