@@ -2,7 +2,7 @@ import contextlib
 
 import pytest
 
-from administration.operations.rig import Operator
+from administration.operations.operator import Operator
 
 
 @pytest.fixture(scope="package")

@@ -7,7 +7,7 @@ import pytest
 
 import packets
 from administration.operations.devices import IDS, connect
-from administration.operations.rig import NAMES, PARTITIONS, Operator, column
+from administration.operations.operator import NAMES, PARTITIONS, Operator, column
 from kit.mqtt.blocking import Client
 from report import wait_until
 

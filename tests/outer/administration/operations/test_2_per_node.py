@@ -8,7 +8,7 @@ import pytest
 
 import packets
 from administration.operations.devices import IDS
-from administration.operations.rig import NAMES, OPERATOR, PARTITIONS, Operator, column
+from administration.operations.operator import NAMES, OPERATOR, PARTITIONS, Operator, column
 from kit.mqtt.blocking import Client
 from report import wait_until
 

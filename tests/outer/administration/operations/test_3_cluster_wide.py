@@ -8,7 +8,7 @@ from operator import itemgetter
 import pytest
 
 from administration.operations.devices import IDS, connect
-from administration.operations.rig import NAMES, PARTITIONS, Operator, column
+from administration.operations.operator import NAMES, PARTITIONS, Operator, column
 from kit.api import Api
 from kit.webhook import receiving
 from report import wait_until

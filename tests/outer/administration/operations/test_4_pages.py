@@ -6,7 +6,7 @@ import pytest
 
 from administration.dashboard.actions import sign_in
 from administration.operations.devices import IDS
-from administration.operations.rig import NAMES, PARTITIONS, Operator
+from administration.operations.operator import NAMES, PARTITIONS, Operator
 from kit.browser import Page
 from report import wait_until
 

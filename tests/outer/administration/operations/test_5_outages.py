@@ -7,7 +7,7 @@ from operator import itemgetter
 import pytest
 
 from administration.operations.devices import IDS
-from administration.operations.rig import NAMES, PARTITIONS, Operator, column
+from administration.operations.operator import NAMES, PARTITIONS, Operator, column
 from report import wait_until
 
 pytestmark = pytest.mark.release

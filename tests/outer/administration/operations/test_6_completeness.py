@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from administration.operations.rig import Operator
+from administration.operations.operator import Operator
 
 pytestmark = pytest.mark.release
 

@@ -8,8 +8,8 @@ import pytest
 
 import disks
 from kit.programs import output_or_none
+from resilience.slow.cluster import BalancedCluster
 from resilience.slow.load import OPERATIONS
-from resilience.slow.rig import BalancedCluster
 from resilience.slow.trial import Result
 
 COLUMNS = ("Fault", *OPERATIONS, "Slowest", "Failed", "Leaves", "Returns", "Alarm")

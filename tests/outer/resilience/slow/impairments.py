@@ -12,8 +12,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 from kit.cluster import Node
 from report import check
+from resilience.slow.cluster import BalancedCluster
 from resilience.slow.links import Line
-from resilience.slow.rig import BalancedCluster
 
 FIFREEZE = 0xC0045877
 FITHAW = 0xC0045878

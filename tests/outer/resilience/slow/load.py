@@ -20,7 +20,7 @@ from kit.logins import token
 from kit.mqtt.asynchronous import AsyncClient
 from kit.mqtt.decoding import Packet
 from report import Failure, check
-from resilience.slow.rig import BalancedCluster, api
+from resilience.slow.cluster import BalancedCluster, api
 
 OPERATIONS = ("CONNECT", "SUBSCRIBE", "Chat list", "PUBACK", "Delivery", "Join", "Leave")
 CHATS = [f"chat/{number}" for number in range(16)]

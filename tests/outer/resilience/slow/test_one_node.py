@@ -8,9 +8,9 @@ import pytest
 
 import packets
 from kit.cluster import Node
+from resilience.slow.cluster import BalancedCluster, api, groups, health, terms
 from resilience.slow.impairments import Fault, hung_disk, intermittent, killed, link, stopped
 from resilience.slow.load import CHATS, Device, error_of
-from resilience.slow.rig import BalancedCluster, api, groups, health, terms
 from resilience.slow.trial import Trial, case, slowest_ms
 
 pytestmark = pytest.mark.release

@@ -8,9 +8,9 @@ from collections import Counter
 import pytest
 
 from kit.programs import output
+from resilience.slow.cluster import terms
 from resilience.slow.impairments import hung_disk, intermittent, link, stopped
 from resilience.slow.load import Device, error_of
-from resilience.slow.rig import terms
 from resilience.slow.trial import Trial, case
 
 pytestmark = pytest.mark.release

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 
 from kit.cluster import Node
 from report import check
+from resilience.slow.cluster import BalancedCluster, api, health
 from resilience.slow.load import OPERATIONS, Sample, Traffic
-from resilience.slow.rig import BalancedCluster, api, health
 
 CASE_LIMIT_S = 300
 BASELINE_S = 8
