@@ -252,12 +252,12 @@ FAULTS = {
     "kill -9 of the leader of most": (kill_leader, False, False),
     "kill -9 of one, until it is declared down": (kill_for_long, False, False),
     "kill -9 of two": (kill_two, False, False),
-    "kill -9 of all": (kill_all, False, True),
+    "kill -9 of all": (kill_all, False, False),
     "SIGSTOP for 1 s": (pause(1), False, False),
     "SIGSTOP for 3 s": (pause(3), False, False),
-    "SIGSTOP for 5 s": (pause(5), False, True),
+    "SIGSTOP for 5 s": (pause(5), False, False),
     "SIGSTOP for 15 s": (pause(15), False, False),
-    "wiped data directory": (wipe, False, True),
+    "wiped data directory": (wipe, False, False),
     "one isolated": (cut(*BOTH_WAYS), True, True),
     "one isolated, from its clients too": (cut(*BOTH_WAYS, also_clients=True), True, False),
     "one isolated until it is declared down": (cut(*BOTH_WAYS, seconds=(14, 16)), True, False),
@@ -266,12 +266,12 @@ FAULTS = {
     "one-way, one hears nothing": (cut((1, 0), (2, 0)), True, False),
     "all alone": (all_alone, True, False),
     "flapping": (cut(*BOTH_WAYS, flaps=True), True, False),
-    "rolling restart": (rolling_restart, False, True),
+    "rolling restart": (rolling_restart, False, False),
 }
 
 # The same, of faults that need each node on a disk of its own.
 POWER_FAULTS = {
-    "power loss of one": (lose_power(1), False, True),
+    "power loss of one": (lose_power(1), False, False),
     "power loss of two": (lose_power(2), False, False),
     "power loss of all": (lose_power(3), False, True),
 }

@@ -62,9 +62,8 @@ def main():
 def steps(suite, dev, over, only, is_long):
     """The steps on the doors of one transport: all, or those in which the transport has a part."""
     is_complete, rounds = is_long or not over, 300 if is_long else 45
-    of_transport = (large_payload, takeover, will)
-    # These are slow, and `wss` runs them over the same TLS and WebSocket code. Mosquitto's clients have no WebSocket, so `tls` keeps their step.
-    of_transport += {"tls: ": (everybody_to_everybody,), "wss: ": (everybody_to_everybody, order_and_size)}.get(over, ())
+    # `wss` runs over the code of both TLS and WebSocket, so the short form leaves the slowest step to it.
+    of_transport = (large_payload, takeover, will, *([everybody_to_everybody] if over == "wss: " else []))
 
     def step(name, function, *arguments):
         if only in over + name and (is_complete or function in of_transport):

@@ -178,6 +178,7 @@ def test_one_wrong_clock_only_raises_an_alarm(magpie, long):
         witness.check()
 
 
+@pytest.mark.long
 def test_a_corrected_jump_of_all_clocks_deletes_and_fires_nothing(magpie, long):
     with running(magpie) as (cluster, clocks):
         witness = Witness(cluster)

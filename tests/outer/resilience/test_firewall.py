@@ -119,9 +119,8 @@ def long_only(*values: object):
     return pytest.param(*values, marks=pytest.mark.long)
 
 
-@pytest.mark.parametrize(("side", "place", "count"), [
-    ("inbound", 0, 3), long_only("inbound", 2, 3), long_only("inbound", 0, 5), long_only("outbound", 0, 3), long_only("outbound", 2, 3),
-])
+@pytest.mark.long
+@pytest.mark.parametrize(("side", "place", "count"), [("inbound", 0, 3), ("inbound", 2, 3), ("inbound", 0, 5), ("outbound", 0, 3), ("outbound", 2, 3)])
 def test_a_node_with_a_blocked_side_is_left_out(cluster, side, place):
     """The node at place 0 leads the control group."""
     victim = cluster.nodes[place]

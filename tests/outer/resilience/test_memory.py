@@ -1,7 +1,7 @@
 """Three nodes of 512 MiB, whose clients and backends fill each kind of memory in turn, and then all at once.
 
 No node may be killed, a light client must keep publishing and receiving, and the memory must come back. The suite needs root and cgroups.
-The last test adds replicated state at its ceiling. The default tier has the stalled subscribers and the loads all at once.
+The last test adds replicated state at its ceiling. The default tier has only the stalled subscribers.
 """
 
 import contextlib
@@ -155,10 +155,10 @@ def test_one_kind(cluster: Cluster, groups: list[Cgroup], kind: Callable[[Hogs],
         kind(load)
 
 
-def test_all_at_once(cluster: Cluster, groups: list[Cgroup], long: bool) -> None:
+@pytest.mark.long
+def test_all_at_once(cluster: Cluster, groups: list[Cgroup]) -> None:
     kinds = [Hogs.stalled_subscribers, Hogs.incomplete_packets, Hogs.http_bodies]
-    if long:
-        kinds += [Hogs.stalled_subscribers_of_a_peer, Hogs.incomplete_connects, Hogs.large_publishes, Hogs.topic_aliases, Hogs.subscriptions]
+    kinds += [Hogs.stalled_subscribers_of_a_peer, Hogs.incomplete_connects, Hogs.large_publishes, Hogs.topic_aliases, Hogs.subscriptions]
     with loaded(cluster, groups, "drop", "refuse_request") as load, ThreadPoolExecutor(len(kinds)) as pool:
         running = [pool.submit(kind, load) for kind in kinds]
         wait_until("an alarm names the messages", PATIENCE_S, lambda: ("memory_low", "messages") in cluster.nodes[0].alarms(), every=0.2)

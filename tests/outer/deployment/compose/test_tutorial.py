@@ -161,12 +161,14 @@ def test_the_chat_continues_while_its_node_is_killed(tutorial, compose):
     tutorial.chat_during_next_block()
 
 
+@pytest.mark.long
 def test_the_cluster_grows_and_the_load_balancer_uses_all_five_nodes(tutorial):
     tutorial.chat_during_next_block()
     tutorial.has_members(FIVE_NODES)
     becomes("the nodes that get clients", lambda: tutorial.occupy(20), set(FIVE_NODES), 60)
 
 
+@pytest.mark.long
 def test_a_setting_of_the_env_file_takes_effect_in_a_rolling_restart(tutorial, compose):
     balancer = compose.container("balancer")
     tutorial.chat_during_next_block()
@@ -176,12 +178,14 @@ def test_a_setting_of_the_env_file_takes_effect_in_a_rolling_restart(tutorial, c
     assert compose.container("balancer") == balancer, "the load balancer was recreated, which closes every connection"
 
 
+@pytest.mark.long
 def test_the_cluster_shrinks_to_three_nodes(tutorial, compose):
     tutorial.chat_during_next_block()
     tutorial.has_members(NODES)
     assert not [name for name in compose.owned("volume") if re.search("node[45]", name)], "a volume is left"
 
 
+@pytest.mark.long
 def test_after_down_and_up_the_secrets_and_all_messages_are_kept(tutorial, compose):
     compose.shell(next(tutorial.blocks))
     tutorial.exchange()
@@ -200,6 +204,7 @@ def test_the_backend_gets_push_events(tutorial, compose):
     wait_until("the phone is notified", 120, lambda: "anna: are you there?" in compose.shell(logs), every=1)
 
 
+@pytest.mark.long
 def test_the_last_command_removes_everything(tutorial, compose):
     tutorial.anna.close()
     compose.inside("node1", "sh", "-c", "mkdir /tmp/backups && magpie ctl backup /tmp/backups")
@@ -210,6 +215,7 @@ def test_the_last_command_removes_everything(tutorial, compose):
     assert not left, f"{left} are left"
 
 
+@pytest.mark.long
 def test_the_commands_of_the_guide_restore_the_messages_from_a_backup(tutorial, compose):
     (block,) = [block for block in blocks_of("guides/compose.md") if " restore " in block]
     compose.shell(f"BACKUP_DIR=$PWD/backups\n{block}")

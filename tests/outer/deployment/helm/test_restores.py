@@ -95,6 +95,7 @@ def configure(kubelet, values):
         assert expected in log, log
 
 
+@pytest.mark.long
 def test_the_restore_runbook_works_in_restricted_pods_with_ipv6_and_dual_stack(magpie):
     """A cluster without IPv4 is backed up and restored. A survivor of it is then restored into a dual-stack one."""
     with Kubelet(magpie, "IPv6") as kubelet, Kubelet(magpie, "IPv4", "IPv6") as dual:

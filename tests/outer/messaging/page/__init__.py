@@ -1,5 +1,6 @@
 """The example messenger, started by its one command, in browsers: blocks, reports, accounts, badges, offline use, drafts, Korean input, two tabs, traffic
 and a killed node.
 
-It needs Chromium, Node, and the Python registry for the example's packages. With `--long`, a chat catches up on more messages than it holds when open.
+It needs Chromium, Node, and the Python registry for the example's packages. The default tier leaves out long chats, mentions, the traffic,
+and the features that app stores expect.
 """

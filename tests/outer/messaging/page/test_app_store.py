@@ -10,7 +10,7 @@ from kit.messenger_page import PASSWORD, Device, becomes
 from messaging.messenger.service import EXAMPLE, Person
 from report import wait_until
 
-pytestmark = [pytest.mark.default, pytest.mark.browser, pytest.mark.story]
+pytestmark = [pytest.mark.long, pytest.mark.browser, pytest.mark.story]
 
 ADDRESS = "idas-phone"
 GROUP = "Choir"

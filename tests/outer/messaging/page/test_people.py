@@ -206,6 +206,7 @@ def test_an_idle_tab_that_is_online_sends_what_a_closed_tab_has_written(messenge
     phone.ends_with("second tab, offline", "left behind")
 
 
+@pytest.mark.long
 def test_a_chat_opens_behind_many_reactions_and_offline_and_only_the_screen_is_read(messenger, group, phone, laptop):
     laptop.network(False)
     phone.follow("All chats")
@@ -261,6 +262,7 @@ def miss(messenger, group, devices, name, count):
     return dict(zip(texts, ids, strict=True))
 
 
+@pytest.mark.long
 def test_a_chat_opens_at_the_first_of_300_unread_messages_scrolls_and_jumps_to_a_quote(messenger, group, anna, phone, laptop):
     laptop.evaluate("location.hash = ''")
     ids = miss(messenger, group, (laptop, phone, anna), "unread", 300)
@@ -288,11 +290,12 @@ def test_a_chat_opens_at_the_first_of_300_unread_messages_scrolls_and_jumps_to_a
     laptop.shows("an answer")
 
 
-def test_an_open_chat_keeps_its_place_and_its_marker_while_it_catches_up(messenger, group, anna, phone, laptop, long):
+@pytest.mark.long
+def test_an_open_chat_keeps_its_place_and_its_marker_while_it_catches_up(messenger, group, anna, phone, laptop):
     last = {"goodnight": messenger.publish(group, ["goodnight"])[0]}
     has_read_the_screen(messenger, group, laptop, last)
     screen = laptop.on_screen()
-    *_, newest = miss(messenger, group, (laptop, phone, anna), "missed", 1300 if long else 380)
+    *_, newest = miss(messenger, group, (laptop, phone, anna), "missed", 1300)
     wait_until("the chat has caught up", 60, lambda: not laptop.traffic() and laptop.contents("#new + li .text") == ["missed 0"], every=1)
     laptop.shows(*screen[2:])
     has_read_the_screen(messenger, group, laptop, last)
@@ -301,6 +304,7 @@ def test_an_open_chat_keeps_its_place_and_its_marker_while_it_catches_up(messeng
     phone.has_row(MARKUP, f"cat: {newest}")
 
 
+@pytest.mark.long
 def test_a_mention_pushes_through_a_mute_and_clearing_reaches_only_the_users_devices(push, anna, phone, laptop):
     laptop.enter("anna")
     laptop.press("Details")
@@ -326,6 +330,7 @@ def test_a_mention_pushes_through_a_mute_and_clearing_reaches_only_the_users_dev
     laptop.enter(MARKUP)
 
 
+@pytest.mark.long
 def test_with_200_chats_ten_messages_cost_under_10_kb_and_an_idle_page_only_pings(messenger, anna, phone):
     topics = [f"chat/ben:user{number}" for number in range(200)]
     messenger.api.call("POST", "/memberships", {"add": [{"user": "ben", "filter": topic, "receipts": True} for topic in topics]})
@@ -353,14 +358,16 @@ def test_with_200_chats_ten_messages_cost_under_10_kb_and_an_idle_page_only_ping
 
 def test_the_chat_continues_when_its_node_is_killed(messenger, anna, phone):
     [url] = phone.sockets()
+    last = anna.texts()[-1]
     messenger.kill_node(url)
     phone.write("still here")
-    anna.ends_with("short 9", "still here")
+    anna.ends_with(last, "still here")
     anna.write("so am I")
-    phone.ends_with("short 9", "still here", "so am I")
+    phone.ends_with(last, "still here", "so am I")
 
 
 def test_leaving_and_logging_out_remove_the_messages_from_the_browser(anna, phone, laptop):
+    laptop.enter(MARKUP)
     phone.enter(MARKUP)
     phone.network(False)
     phone.press("Details")
