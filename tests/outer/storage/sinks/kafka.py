@@ -9,8 +9,8 @@ import time
 
 import scramp
 
+from kit.gate import LOSES_ANSWERS, Gate, spawn
 from report import check
-from storage.sinks.gate import LOSES_ANSWERS, Gate, spawn
 
 TOPIC = "events"
 USER, PASSWORD = "magpie", "pass,word=1"

@@ -11,9 +11,9 @@ from clients import Paho
 from doors import make_certificate
 from kit import programs
 from kit.cluster import Cluster
+from kit.gate import DOWN, OPEN, Gate
 from report import wait_until
 from storage.sinks import servers
-from storage.sinks.gate import DOWN, OPEN, Gate
 from storage.sinks.operator_commands import Operator
 
 pytestmark = pytest.mark.interfaces

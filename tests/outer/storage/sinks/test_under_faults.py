@@ -14,9 +14,9 @@ import durable_faults
 from durable_oracle import Oracle
 from durable_rig import Rig, told
 from kit.cluster import STEADY, Cluster
+from kit.gate import DOWN, LOSES_ANSWERS, OPEN, STALLED, Gate
 from network import Network
 from report import Failure, wait_until
-from storage.sinks.gate import DOWN, LOSES_ANSWERS, OPEN, STALLED, Gate
 from storage.sinks.kafka import KafkaGate, MockCluster
 from storage.sinks.operator_commands import Operator, new_secret
 from storage.sinks.postgres import ExampleReceiver, Postgres
