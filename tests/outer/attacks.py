@@ -8,16 +8,14 @@ it is above where it was once the attackers are gone. The aim for the canary is 
 busy with other things can miss that, so only ten times as much fails. Runs for about three minutes, on loopback only.
 """
 
-import argparse
 import resource
 import selectors
-import signal
 import socket
 import ssl
 import sys
-import threading
 import time
 from collections import namedtuple
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import packets
@@ -26,7 +24,7 @@ from kit.canary import Canary
 from kit.cluster import Cluster
 from kit.mqtt.blocking import Client
 from packets import CONNACK, DISCONNECT, PING, PINGRESP, PUBACK, PUBCOMP, PUBLISH, PUBREC, SUBACK, Closed, Raw, connect, publish, subscribe
-from report import Failure, Suite, check, say, wait_until
+from report import Failure, Suite, check, parser_of, wait_until
 
 CANARY_P99_AIM_MS = 250
 CANARY_P99_MAX_MS = 10 * CANARY_P99_AIM_MS
@@ -42,12 +40,9 @@ Attack = namedtuple("Attack", "name function grows keeps writes transport", defa
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--magpie", required=True, help="the binary")
-    parser.add_argument("--seed", type=int)
+    parser = parser_of(__doc__)
     parser.add_argument("--only", default="", help="attacks whose name has this in it")
     arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 65_536), hard))
     suite = Suite("attacks", arguments.seed)
@@ -814,21 +809,8 @@ def publish_fast(writer, topic, payload, qos, count, retain=False, properties=b"
 
 
 def in_parallel(count, function):
-    errors = []
-
-    def lane(number):
-        try:
-            function(number)
-        except Exception as error:  # noqa: BLE001 - told below
-            errors.append(error)
-
-    threads = [threading.Thread(target=lane, args=(number,), daemon=True) for number in range(count)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    if errors:
-        raise errors[0]
+    with ThreadPoolExecutor(count) as pool:
+        list(pool.map(function, range(count)))
 
 
 if __name__ == "__main__":

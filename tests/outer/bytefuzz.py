@@ -10,11 +10,9 @@ frames and of TLS. Beside them a writer publishes at QoS 1 to a session that sle
 and then: whatever was acknowledged must be there at the end. Configuration files are mutated, too, and checked. A seed repeats the bytes, not the node's timing.
 """
 
-import argparse
 import contextlib
 import os
 import random
-import signal
 import ssl
 import subprocess
 import sys
@@ -30,7 +28,7 @@ from kit.cluster import Cluster
 from kit.load import Load
 from kit.mqtt.blocking import Client
 from packets import CONNACK, PUBREC, PUBREL, Closed, Raw, connect, publish, subscribe, unsubscribe
-from report import Failure, Suite, check, wait_until
+from report import Failure, Suite, check, parser_of, wait_until
 
 # For two minutes. In longer runs the cache of the log fills with smaller and smaller entries, which take more memory than it counts; there
 # the second half is to add next to nothing.
@@ -48,13 +46,10 @@ LOG_FILLED_BYTES = 120_000_000
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--magpie", required=True, help="the binary")
-    parser.add_argument("--seed", type=int)
+    parser = parser_of(__doc__)
     parser.add_argument("--minutes", type=float, default=1 / 3, help="for all seeds together")
     parser.add_argument("--seeds", type=int, default=1, help="so many, the first of them --seed")
     arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     suite = Suite("bytefuzz", arguments.seed)
     seconds = 60 * arguments.minutes / arguments.seeds
     for seed in range(suite.seed, suite.seed + arguments.seeds):
@@ -162,11 +157,8 @@ def left_behind(node):
 
 def fill_log(node):
     """With messages of which nobody wants any."""
-    writer, payload = Client(node.mqtt, "filler"), b"x" * 10_000
-    for start in range(0, LOG_FILLED_BYTES // 10_000, 100):
-        writer.send(b"".join(publish(f"filled/{number}", payload, 1, number + 1) for number in range(100)))
-        for _ in range(100):
-            writer.expect(packets.PUBACK)
+    writer = Client(node.mqtt, "filler")
+    writer.publish_all((f"filled/{number % 100}", b"x" * 10_000) for number in range(LOG_FILLED_BYTES // 10_000))
     writer.close(True)
 
 

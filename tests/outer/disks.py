@@ -13,6 +13,7 @@ from report import check
 
 IMAGE_BYTES = 3 << 30
 CANARY = "canary"
+MAKE = ("mkfs.ext4", "-q", "-F", "-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard")
 # The journal is not committed by time: only what is synced is sure to be on the disk.
 OPTIONS = "loop,commit=600"
 
@@ -32,22 +33,24 @@ def why_not():
 class Disk:
     """The file system that a node's data directory is on."""
 
-    def __init__(self, node, home, image_bytes):
+    def __init__(self, node, home, image_bytes, make=MAKE, options=OPTIONS):
         self.node = node
         self.mount_point = home / f"{node.name}-disk"
         self.life = 0
+        self.options = options
         self.home = home
         self.mount_point.mkdir()
         with self._image().open("wb") as image:
             image.truncate(image_bytes)
-        run(["mkfs.ext4", "-q", "-F", "-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard", str(self._image())])
+        run([*make, self._image()])
         self._mount()
+        node.set_directory(self.mount_point / "data")
 
     def _image(self):
         return self.home / f"{self.node.name}-{self.life}.img"
 
     def _mount(self):
-        run(["mount", "-o", OPTIONS, str(self._image()), str(self.mount_point)])
+        run(["mount", "-o", self.options, str(self._image()), str(self.mount_point)])
 
     def write_canary(self):
         """A file that nobody syncs: it must not outlive the loss of power."""
@@ -77,17 +80,14 @@ class Disk:
 class Disks:
     """One for each node of a cluster that has not been started. As a context manager it unmounts them."""
 
-    def __init__(self, cluster, image_bytes=IMAGE_BYTES):
+    def __init__(self, cluster):
         self.by_node = {}
-        self.image_bytes = image_bytes
         self.cluster = cluster
 
     def __enter__(self):
         try:
             for node in self.cluster.nodes:
-                disk = Disk(node, self.cluster.home, self.image_bytes)
-                self.by_node[node] = disk
-                node.set_directory(disk.mount_point / "data")
+                self.by_node[node] = Disk(node, self.cluster.home, IMAGE_BYTES)
         except BaseException:
             self.__exit__(None, None, None)
             raise

@@ -10,10 +10,8 @@ Each node runs in a network namespace of its own, which needs root; with `--loca
 reported, and are wrong only beyond ten times the aim.
 """
 
-import argparse
 import contextlib
 import os
-import signal
 import sys
 import time
 from collections import Counter
@@ -23,23 +21,19 @@ import durable_faults
 from durable_rig import Rig, told
 from kit.cluster import Cluster
 from network import Network
-from report import Failure, Suite, check, say
+from report import Failure, Suite, check, parser_of, say
 
 KINDS = ("missing", "doubles", "order", "sessions", "retained", "wills")
 COLUMNS = ("fault", "acknowledged", "unknown", "deliveries", "repeats", *KINDS, "other", "gap s", "resumed s", "connect s")
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--magpie", required=True, help="the binary")
-    parser.add_argument("--seed", type=int)
+    parser = parser_of(__doc__)
     parser.add_argument("--all", action="store_true", help="every fault once")
     parser.add_argument("--minutes", type=float, help="faults at random for so long")
     parser.add_argument("--only", help="names of faults, separated by semicolons")
     parser.add_argument("--local", action="store_true", help="without namespaces, hence without cuts")
     arguments = parser.parse_args()
-    # Nodes and namespaces do not outlive this process.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     suite = Suite("durable", arguments.seed)
     suite.magpie = arguments.magpie
     rows = []

@@ -11,7 +11,6 @@ be gone by that signal. The client then goes on, on whichever node is left, and 
 and with the packet id that it began with, at QoS 1 at least once.
 """
 
-import argparse
 import signal
 import struct
 import sys
@@ -21,7 +20,7 @@ import packets
 from kit.cluster import Cluster, partition_of
 from kit.mqtt.blocking import Client
 from packets import PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL, UNSUBACK, Closed
-from report import Failure, Suite, check, say, wait_until
+from report import Failure, Suite, check, parser_of, say, wait_until
 
 # The connection is gone, or an answer has not come in time.
 LOST = (Closed, TimeoutError)
@@ -34,13 +33,10 @@ ASKED = ("takeover", "DISCONNECT")
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--magpie", required=True, help="a debug build, which has fail points")
-    parser.add_argument("--seed", type=int)
+    parser = parser_of(__doc__)
     parser.add_argument("--all", action="store_true", help="every point")
     parser.add_argument("--only", default="", help="points whose name has this in it")
     arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     suite = Suite("failpoints", arguments.seed)
     with Cluster(arguments.magpie).with_fail_points() as cluster:
         field = Field(cluster, suite.random)
@@ -49,12 +45,7 @@ def main():
         for handover in handovers():
             if arguments.only in handover.name:
                 suite.step(handover.name, handover.run, field)
-        if arguments.only in REUSED:
-            suite.step(REUSED, reuse, field)
     return suite.end()
-
-
-REUSED = "a packet id whose PUBREC was lost, for another message in a new session"
 
 
 def chosen(arguments, random):
@@ -712,35 +703,6 @@ def handovers():
         yield Handover(2, way)
         yield Handover(2, way, is_received=True)
         yield Handover(1, way, unsubscribes=True)
-
-
-def reuse(field):
-    """The first message was taken and its PUBREC did not come. In a new session, on another node, its packet id is another message's."""
-    field.cluster.wait_ready()
-    field.number += 1
-    client, topic = f"client-{field.number:03}", f"topic/{field.number:03}"
-    node, *others = field.random.sample(field.cluster.nodes, 3)
-    observer = session(others[0], f"observer-{client}")
-    observer.subscribe(topic, qos=2)
-    first = session(node, client)
-    first.send(packets.publish(topic, b"first", 2, 9, 4))
-    packet = observer.require(PUBLISH)
-    check(packet.payload == b"first", f"{packet}")
-    # PUBREC is on its way, and nobody reads it.
-    first.close()
-    begun = session(others[1], client, clean=True)
-    begun.disconnect()
-    second = session(others[1], client)
-    check(not second.connack.is_session_present, "session present 1 after a clean one")
-    second.publish_fully(topic, b"second", 2, 9)
-    packet = observer.require(PUBLISH)
-    check(packet.payload == b"second", f"{packet} in place of the second message")
-    # The same id once more, after its release.
-    second.publish_fully(topic, b"third", 2, 9)
-    packet = observer.require(PUBLISH)
-    check(packet.payload == b"third", f"{packet} in place of the third message")
-    second.disconnect()
-    observer.close()
 
 
 if __name__ == "__main__":

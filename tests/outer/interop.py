@@ -6,9 +6,7 @@
 Over TCP on the nodes of `magpie dev`. Over WebSocket, MQTT.js in headless Chromium is one of the libraries.
 """
 
-import argparse
 import contextlib
-import signal
 import sys
 import time
 from collections import Counter
@@ -21,7 +19,7 @@ from clients import ANSWER_S, MosquittoSub, MqttJs, Paho, mosquitto_pub, propert
 from doors import TRANSPORTS, Door
 from kit.cluster import CALM, Cluster
 from kit.dev import developing
-from report import Failure, Suite, check, wait_until
+from report import Failure, Suite, check, parser_of, wait_until
 
 QOS = (0, 1, 2)
 VERSIONS = (4, 5)
@@ -32,15 +30,11 @@ ROUTES_KNOWN_S = 3.0
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--magpie", required=True, help="the binary")
-    parser.add_argument("--seed", type=int)
+    parser = parser_of(__doc__)
     parser.add_argument("--transports", default=",".join(TRANSPORTS), help="default: all")
     parser.add_argument("--only", default="", help="steps whose name has this in it")
     parser.add_argument("--long", action="store_true", help="run every step on every transport, with more rounds")
     arguments = parser.parse_args()
-    # Nodes do not outlive this process.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     transports = arguments.transports.split(",")
     suite = Suite("interop", arguments.seed)
     if "tcp" in transports:

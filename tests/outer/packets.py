@@ -92,10 +92,10 @@ def unsubscribe(filters, packet_id=1, version=5, properties=b""):
     return packet(UNSUBSCRIBE, struct.pack("!H", packet_id) + with_properties(version, properties) + b"".join(map(text, filters)), 2)
 
 
-def split(stream):
+def split(stream, most=None):
     """The whole packets at the beginning of these bytes, each as its first byte and its body, and what is left."""
     packets, at = [], 0
-    while True:
+    while len(packets) != most:
         length = shift = 0
         for end in range(at + 1, min(len(stream), at + 5)):
             length |= (stream[end] & 127) << shift
@@ -151,9 +151,8 @@ class Raw:
         """The next packet, as its first byte and its body; TimeoutError if there is none for so long."""
         until = time.monotonic() + seconds
         while True:
-            packets, _ = split(self.read[:_end_of_first(self.read)])
+            packets, self.read = split(self.read, 1)
             if packets:
-                self.read = self.read[_end_of_first(self.read):]
                 return packets[0]
             self.socket.settimeout(max(until - time.monotonic(), 0.001))
             try:
@@ -193,14 +192,3 @@ class Raw:
             except Closed:
                 pass
         self.socket.close()
-
-
-def _end_of_first(stream):
-    """Where the first packet ends, or would."""
-    length = shift = 0
-    for at in range(1, min(len(stream), 5)):
-        length |= (stream[at] & 127) << shift
-        shift += 7
-        if stream[at] < 128:
-            return at + 1 + length
-    return len(stream)

@@ -1,6 +1,8 @@
 """Steps of a suite, what came of them, and the exit code."""
 
+import argparse
 import random
+import signal
 import sys
 import time
 import traceback
@@ -8,10 +10,6 @@ import traceback
 
 class Failure(Exception):
     """What was found is not what was promised."""
-
-
-class Skipped(Exception):
-    """Ends a step that cannot run here. Its message is the reason."""
 
 
 def check(holds, message):
@@ -33,6 +31,15 @@ def wait_until(what, seconds, condition, every=0.05):
         time.sleep(every)
 
 
+def parser_of(description):
+    """Returns a parser with the options of every script. From now on, SIGTERM lets the script end its nodes."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--magpie", required=True, help="the binary")
+    parser.add_argument("--seed", type=int)
+    return parser
+
+
 class Suite:
     """Runs steps one after the other; a failed one does not keep the next from running."""
 
@@ -50,9 +57,6 @@ class Suite:
         started = time.monotonic()
         try:
             remark = function(*arguments)
-        except Skipped as reason:
-            self.skip(name, reason)
-            return False
         except Exception as error:  # noqa: BLE001 - any end of a step is a result
             self.failed += 1
             say(f"FAILED {name} ({time.monotonic() - started:.1f} s): {error}")

@@ -1,10 +1,10 @@
-"""A TCP proxy in front of a receiver, which can make it fail."""
+"""A TCP proxy in front of a server, which can make it fail."""
 
 import contextlib
 import socket
 import threading
 
-from kit.cluster import free_ports
+from kit.ports import free_ports
 
 OPEN = "open"
 # Connections are refused, and existing ones are reset.
@@ -43,6 +43,9 @@ class Gate:
             self.mode = mode
             self.changed.notify_all()
 
+    def connect(self, upstream):
+        upstream.connect(("127.0.0.1", self.upstream_port))
+
     def relay(self, client, upstream):
         """Serves one connection. A subclass that knows the protocol replaces this."""
         spawn(self._relay_answers, upstream, client)
@@ -70,7 +73,7 @@ class Gate:
             if self.mode != DOWN:
                 client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 upstream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                upstream.connect(("127.0.0.1", self.upstream_port))
+                self.connect(upstream)
                 self.relay(client, upstream)
 
     @contextlib.contextmanager

@@ -115,10 +115,6 @@ def member(asked: Node, node: Node) -> dict:
     return next(it for it in asked.status()["members"] if it["name"] == node.name)
 
 
-def long_only(*values: object):
-    return pytest.param(*values, marks=pytest.mark.long)
-
-
 @pytest.mark.long
 @pytest.mark.parametrize(("side", "place", "count"), [("inbound", 0, 3), ("inbound", 2, 3), ("inbound", 0, 5), ("outbound", 0, 3), ("outbound", 2, 3)])
 def test_a_node_with_a_blocked_side_is_left_out(cluster, side, place):
@@ -152,7 +148,7 @@ def test_a_node_with_a_wrong_advertised_address_stays_down(cluster):
     assert member(others[0], victim)["incarnation"] == incarnation, "the node was accepted again"
 
 
-@pytest.mark.parametrize("fault", ["large_packets", long_only("from_the_leader"), long_only("to_the_leader")])
+@pytest.mark.parametrize("fault", ["large_packets", *(pytest.param(it, marks=pytest.mark.long) for it in ("from_the_leader", "to_the_leader"))])
 def test_one_broken_link_is_relayed(cluster, fault):
     leader, other, third = cluster.nodes
     link = (other, leader) if fault == "to_the_leader" else (leader, other)

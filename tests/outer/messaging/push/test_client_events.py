@@ -104,11 +104,7 @@ def test_last_seen_survives_killed_nodes(site):
     before = seen()
     assert second_visit <= before["visitor"] <= left, f"{before} is not the second visit, {second_visit} to {left}"
     assert connected <= before["crashed"] <= killed, f"{before} is not between {connected} and {killed}"
-    for node in site.nodes:
-        node.kill()
-    for node in site.nodes:
-        node.start()
-    site.cluster.wait_ready()
+    site.cluster.crash()
     assert seen() == before, f"{seen()} after a restart of all nodes"
     listed = {it["client"]: it["last_seen_ms"] for it in site.api.get("/sessions")["sessions"]}
     assert before.items() <= listed.items(), listed

@@ -2,15 +2,16 @@
 
 import contextlib
 import socket
-import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
+from kit.gate import DOWN, OPEN, Gate, shut_down
 from packets import PUBLISH, split
 
 SEGMENT_BYTES = 1400
 
 
-class Link:
+class Link(Gate):
     """Relays connections from `port` to the broker.
 
     `bytes_per_s` limits the rate towards the client; set it to None to lift the limit. The client's first `burst` PUBLISH packets reach the broker
@@ -18,48 +19,34 @@ class Link:
     """
 
     def __init__(self, broker_port: int, bytes_per_s: int | None = None, burst: int = 0) -> None:
-        self.broker_port, self.bytes_per_s, self.burst = broker_port, bytes_per_s, burst
-        self.sockets: list[socket.socket] = []
-        self.listener = socket.create_server(("127.0.0.1", 0))
-        self.port: int = self.listener.getsockname()[1]
-        threading.Thread(target=self._accept, daemon=True).start()
+        super().__init__("127.0.0.1", broker_port)
+        self.bytes_per_s, self.burst = bytes_per_s, burst
 
     def cut(self) -> None:
         """Ends the current connections."""
-        while self.sockets:
-            end(self.sockets.pop())
+        self.set(DOWN)
+        self.set(OPEN)
 
-    def close(self) -> None:
-        end(self.listener)
-        self.cut()
+    def connect(self, upstream: socket.socket) -> None:
+        if self.bytes_per_s:
+            # The link itself holds little, so a backlog stays with the broker.
+            upstream.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+            upstream.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, SEGMENT_BYTES)
+        super().connect(upstream)
 
-    def _accept(self) -> None:
-        with contextlib.suppress(OSError):
-            while True:
-                client, broker = self.listener.accept()[0], socket.socket()
-                self.sockets += [client, broker]
-                if self.bytes_per_s:
-                    # The link itself holds little, so a backlog stays with the broker.
-                    broker.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-                    broker.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, SEGMENT_BYTES)
-                for side in (client, broker):
-                    side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                broker.connect(("127.0.0.1", self.broker_port))
-                for direction in (self._upstream, self._downstream):
-                    threading.Thread(target=direction, args=(client, broker), daemon=True).start()
-
-    def _upstream(self, client: socket.socket, broker: socket.socket) -> None:
+    def relay(self, client: socket.socket, upstream: socket.socket) -> None:
         held = b""
-        with contextlib.suppress(OSError):
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(self._downstream, client, upstream)
             while data := client.recv(65536):
                 held += data
                 if self.burst and held[0] >> 4 == PUBLISH:
                     if len(split(held)[0]) < self.burst:
                         continue
                     self.burst = 0
-                broker.sendall(held)
+                upstream.sendall(held)
                 held = b""
-            broker.shutdown(socket.SHUT_WR)
+            upstream.shutdown(socket.SHUT_WR)
 
     def _downstream(self, client: socket.socket, broker: socket.socket) -> None:
         with contextlib.suppress(OSError):
@@ -67,11 +54,4 @@ class Link:
                 if rate := self.bytes_per_s:
                     time.sleep(len(data) / rate)
                 client.sendall(data)
-        end(client)
-
-
-def end(connection: socket.socket) -> None:
-    """Closing alone would not wake a thread that waits on the socket."""
-    with contextlib.suppress(OSError):
-        connection.shutdown(socket.SHUT_RDWR)
-    connection.close()
+        shut_down(client)

@@ -28,7 +28,7 @@ def check_received(subscriber: Paho, port: int, topic: str, disconnects: Sequenc
 
 
 def test_mqttjs_publishes_in_a_loop(ports: Sequence[int]) -> None:
-    with closing(Paho(ports[1], 5)) as subscriber, closing(Link(ports[0], burst=COUNT)) as link:
+    with closing(Paho(ports[1], 5)) as subscriber, Link(ports[0], burst=COUNT) as link:
         subscriber.subscribe(("burst/js", 1))
         disconnects = mqttjs("burst", port=link.port, topic="burst/js", count=COUNT)
         check_received(subscriber, ports[0], "burst/js", disconnects)
@@ -41,7 +41,7 @@ def test_paho_sends_its_queue_after_an_outage(ports: Sequence[int]) -> None:
     client = paho.Client(paho.CallbackAPIVersion.VERSION2, "outage", protocol=paho.MQTTv5)
     client.on_disconnect = lambda _client, _data, _flags, reason, _properties: disconnects.append(str(reason))
     client.on_publish = lambda _client, _data, mid, _reason, _properties: acknowledged.add(mid)
-    with closing(Paho(ports[1], 5)) as subscriber, closing(Link(ports[2], burst=COUNT)) as link:
+    with closing(Paho(ports[1], 5)) as subscriber, Link(ports[2], burst=COUNT) as link:
         subscriber.subscribe(("burst/paho", 1))
         client.connect("127.0.0.1", link.port)
         wait_until("paho connects", ANSWER_S, lambda: client.loop(0.05) == paho.MQTT_ERR_SUCCESS and client.is_connected())

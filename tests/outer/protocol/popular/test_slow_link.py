@@ -45,7 +45,7 @@ def test_suback_and_puback_overtake_the_backlog(ports: Sequence[int], after: int
         payloads = [str(number).encode().ljust(PAYLOAD_BYTES) for number in range(QUEUED)]
         for mid in [witness.send(f"{name}/inbox", payload, 1) for payload in [*payloads, END]]:
             witness.outcome(mid)
-        with closing(Link(ports[2], BYTES_PER_S)) as link, closing(Paho(link.port, 4, name, clean=False)) as phone:
+        with Link(ports[2], BYTES_PER_S) as link, closing(Paho(link.port, 4, name, clean=False)) as phone:
             wait_until("the backlog begins to arrive", 3 * ANSWER_S, lambda: len(phone.all) >= after)
             ahead = messages_ahead(phone, witness, name)
             assert ahead <= AHEAD_MAX, f"SUBACK and PUBACK wait behind more than {AHEAD_MAX} messages"

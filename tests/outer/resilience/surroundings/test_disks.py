@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import packets
-from disks import why_not
+from disks import Disk, why_not
 from kit.cluster import Cluster
 from kit.mqtt.blocking import Client
 from kit.programs import run
@@ -34,18 +34,11 @@ FILES_MAX = 256
 IDLE = 200
 
 
-class SmallDisk:
+class SmallDisk(Disk):
     """A file system of its own for a node's data, which something else can fill."""
 
     def __init__(self, node, home, kind):
-        self.mount_point = home / f"{node.name}-disk"
-        self.mount_point.mkdir()
-        image = home / f"{node.name}.img"
-        with image.open("wb") as file:
-            file.truncate(IMAGE_BYTES)
-        run([*MAKE[kind], image])
-        run(["mount", "-o", "loop", image, self.mount_point])
-        node.set_directory(self.mount_point / "data")
+        super().__init__(node, home, IMAGE_BYTES, MAKE[kind], "loop")
         node.log = self.mount_point / "log"
 
     def free_bytes(self):
@@ -67,21 +60,6 @@ class SmallDisk:
         (self.mount_point / "something-else").unlink()
         # btrfs counts it as free only half a minute later otherwise.
         run(["sync", "--file-system", self.mount_point])
-
-    def remove(self):
-        run(["umount", "-l", self.mount_point])
-
-
-@contextlib.contextmanager
-def small_disks(cluster, kinds):
-    disks = []
-    try:
-        for node, kind in zip(cluster.nodes, kinds, strict=True):
-            disks.append(SmallDisk(node, cluster.home, kind))
-        yield disks
-    finally:
-        for disk in disks:
-            disk.remove()
 
 
 def leave_messages(node, count):
@@ -140,7 +118,12 @@ def test_nodes_survive_full_disks(magpie):
     has_btrfs = shutil.which("mkfs.btrfs") and "btrfs" in Path("/proc/filesystems").read_text()
     kinds = ("ext4", "ext4", "btrfs" if has_btrfs else "ext4")
     cluster = Cluster(magpie)
-    with cluster.keeping_home(), small_disks(cluster, kinds) as disks, cluster:
+    with cluster.keeping_home(), contextlib.ExitStack() as ends:
+        disks = []
+        for node, kind in zip(cluster.nodes, kinds, strict=True):
+            disks.append(SmallDisk(node, cluster.home, kind))
+            ends.callback(disks[-1].remove)
+        ends.enter_context(cluster)
         started = time.monotonic()
         leave_messages(cluster.nodes[0], WAITING)
         stay_alive(cluster, started + CHECKPOINT_S - time.monotonic(), disks, LEFT[0])

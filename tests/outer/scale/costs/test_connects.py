@@ -53,14 +53,14 @@ def test_a_connect_takes_few_messages_between_nodes(magpie, record):
 def test_connects_list_the_chats_on_eight_nodes(magpie, record):
     with Cluster(magpie, 8, settings=SETTINGS | {"partitions": 64}).with_chats() as cluster:
         devices = prepare(cluster, 64, USERS)
-        before = cpu_s(cluster)
+        before = cluster.cpu_s()
         time.sleep(2 * HEARTBEAT_S)
-        idle = (cpu_s(cluster) - before) / (2 * HEARTBEAT_S)
+        idle = (cluster.cpu_s() - before) / (2 * HEARTBEAT_S)
         began = time.monotonic()
-        before = cpu_s(cluster)
+        before = cluster.cpu_s()
         for shift in range(CPU_PASSES):
             devices += connect_all(cluster, shift)
-        used = cpu_s(cluster) - before - idle * (time.monotonic() - began)
+        used = cluster.cpu_s() - before - idle * (time.monotonic() - began)
     record("CPU of that connect: 8 nodes, 64 partitions", 1000 * used / (CPU_PASSES * len(USERS)), "ms")
 
 
@@ -140,10 +140,6 @@ def read_list(client: Client) -> None:
 
 def led_by(node: Node) -> int:
     return len(node.leads() - {"control"})
-
-
-def cpu_s(cluster: Cluster) -> float:
-    return sum(node.cpu_s() for node in cluster.nodes)
 
 
 def is_query(message: Message) -> bool:

@@ -1,11 +1,10 @@
 """Receivers, each on its own port: Mosquitto, Express, tansu and an HTTPS server."""
 
 import contextlib
-import socket
 
 from kit import mosquitto as broker
 from kit import programs, webhook
-from kit.cluster import free_ports
+from kit.ports import can_connect, free_ports
 
 # Prints the parsed body of each request.
 EXPRESS = """
@@ -20,12 +19,8 @@ express().use(express.json()).post('/', (request, response) => {
 @contextlib.contextmanager
 def listening(command, log, port):
     """Runs a program, and waits until it listens."""
-    def listens():
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", port)) == 0
-
     with programs.running(command, log) as program:
-        program.wait_until(f"{command[0]} listens", listens, 30)
+        program.wait_until(f"{command[0]} listens", lambda: can_connect(port), 30)
         yield
 
 
