@@ -112,7 +112,7 @@ def expect_all(received: list[Packet], sent: list[bytes]) -> None:
 def test_the_node_of_two_members_dies_under_load(cluster, random):
     first, doomed, third = cluster.nodes
     received = []
-    filters = {"$share/work/one/+": 1, "$share/work/two/+": 2}
+    filters = {"$share/workers/one/+": 1, "$share/workers/two/+": 2}
     members = [Member(f"worker-{number}", node, received.append, filters) for number, node in enumerate((first, doomed, third, doomed))]
     with ThreadPoolExecutor(2) as pool:
         publishers = [pool.submit(publish, first, prefix, qos, range(1500), 0.04) for prefix, qos in (("one", 1), ("two", 2))]
