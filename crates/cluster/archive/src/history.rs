@@ -51,14 +51,19 @@ struct HistoryTasks {
 }
 
 impl HistoryTasks {
-    /// Runs for each replica on this node, until the node stops.
-    async fn run(self) {
+    /// Starts the expiry and the verification, which run until the node stops.
+    fn start(self) {
         let Partitions { groups, stop, .. } = &self.partitions;
         groups.lead(stop, self.clone(), Self::lead);
         magpie_task::spawn(
             stop.clone()
                 .run_until_cancelled_owned(self.clone().verify()),
         );
+    }
+
+    /// Maintains the files of each replica on this node, until the node stops.
+    async fn tend(self) {
+        let Partitions { groups, stop, .. } = &self.partitions;
         groups
             .tend(stop, |partition, _| self.clone().maintain(partition))
             .await;

@@ -451,6 +451,7 @@ async fn run(cluster: Cluster, disk: OnDisk, listener: TcpListener, services: Se
         groups: groups.clone(),
         store: Arc::clone(&disk.stores.rows),
     };
+    cluster.history.tend_replicas();
     let follow = async {
         let mut settings = cluster.control.settings();
         let known = settings.wait_for(Option::is_some).await;

@@ -43,8 +43,8 @@ pub struct Formats {
     pub(crate) loads: Loads,
     /// The upgrade attempt that this node has confirmed; 0 for none.
     confirmed: Arc<AtomicU64>,
-    /// The names of the members that run an older release, while this node is below the floor.
-    older: Arc<Live<Vec<String>>>,
+    /// The members that run an older release, while this node is below the floor.
+    older: Arc<Live<Vec<NodeId>>>,
 }
 
 impl Formats {
@@ -185,6 +185,7 @@ impl Formats {
             .into_iter()
             .filter_map(|(node, supported_versions)| {
                 let why = match (&supported_versions, raise) {
+                    _ if self.older.get().contains(&node) => String::from("runs an older release"),
                     (None, _) => String::from("has not answered"),
                     (Some(supported_versions), _) if supported_versions.newest < to => {
                         format!("runs magpie {}, which is older", supported_versions.release)

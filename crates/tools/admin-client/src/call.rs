@@ -201,7 +201,9 @@ impl Call<ReloadReport> {
 impl<T: DeserializeOwned> Answer<T> {
     /// The fields that this release knows.
     pub fn parse(&self) -> anyhow::Result<T> {
-        T::deserialize(&self.json).context("the node sent a response of an incompatible version")
+        T::deserialize(&self.json).context(
+            "the node sent a response of an incompatible version: use the magpie of its release",
+        )
     }
 }
 

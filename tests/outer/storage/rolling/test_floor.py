@@ -65,7 +65,9 @@ def test_older_nodes_are_named_and_keep_serving(magpie, name):
     with sample(release(name), "format-7") as cluster:
         new, *old = cluster.nodes
         restart([new], magpie)
-        assert_waits(new, 7, "An older release runs on", "node2", "node3", "magpie ctl upgrade first")
+        assert_waits(new, 7, "An older release runs on", "node2", "node3", "the old binary on this node")
+        assert [alarm["kind"] for alarm in new.api.alarms() if alarm["severity"] == "critical"] == ["node_not_ready"]
+        assert new.api.get("/upgrade")["waits_for"][0]["why"].endswith("runs an older release")
         for node in old:
             assert_serves(node)
         old[0].api.publish("meanwhile", "stored", qos=1, retain=True)

@@ -127,7 +127,7 @@ fn read(text: &str, dialect: Option<Dialect>) -> anyhow::Result<Imported> {
         acl_conf::read(text)?
     } else if let Some(documents) = json_documents(text)? {
         emqx::from_json(&documents)?
-    } else if let Some(rows) = rows::from_csv(text, emqx::HEADER)? {
+    } else if let Some(rows) = rows::from_csv(text, emqx::HEADER, &emqx::SUBJECT)? {
         emqx::from_csv(rows)?
     } else if mosquitto::is_one(text) {
         mosquitto::read(text, dialect)?

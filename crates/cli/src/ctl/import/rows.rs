@@ -1,5 +1,7 @@
 //! Rows with named fields: the records of a CSV file under its header, or the objects of a JSON document.
 
+use std::collections::BTreeSet;
+
 use anyhow::bail;
 use csv_core::{ReadFieldResult, ReaderBuilder, Terminator};
 use serde_json::Value;
@@ -90,8 +92,13 @@ fn plain(value: &Value) -> Option<String> {
 /// Reads CSV that is separated by commas, semicolons, tabs or vertical bars. Lines above the header are a title. `None` if no line is a header.
 ///
 /// # Errors
-/// A quotation mark is not closed, or a line has a value without a column name.
-pub(in crate::ctl) fn from_csv(text: &str, header: Header<'_>) -> anyhow::Result<Option<Vec<Row>>> {
+/// The quotation marks are wrong, a column is named twice, a value has no column name, or a line
+/// ends before one of the columns `required`, whose values may be empty.
+pub(in crate::ctl) fn from_csv(
+    text: &str,
+    header: Header<'_>,
+    required: &[&str],
+) -> anyhow::Result<Option<Vec<Row>>> {
     let Some(separator) = separator(text, header) else {
         return Ok(None);
     };
@@ -105,11 +112,25 @@ pub(in crate::ctl) fn from_csv(text: &str, header: Header<'_>) -> anyhow::Result
         }
         // Concatenated exports repeat the header.
         if columns == names || names.is_empty() && is_header(&columns, header) {
+            let mut seen = BTreeSet::new();
+            if let Some(name) = columns
+                .iter()
+                .find(|it| !it.is_empty() && !seen.insert(*it))
+            {
+                bail!("line {number} has the column `{name}` twice: remove one");
+            }
             names = columns;
             continue;
         }
         if names.is_empty() {
             continue;
+        }
+        let is_comment = record[0].starts_with('#') || record.iter().all(String::is_empty);
+        let mut left_out = names.iter().skip(record.len()).filter(|_| !is_comment);
+        if let Some(name) = left_out.find(|it| required.contains(&it.as_str())) {
+            bail!(
+                "line {number} ends before the column `{name}`: add its value, or a {separator:?} to leave it empty"
+            );
         }
         let mut fields = Vec::new();
         for (at, value) in record.into_iter().enumerate() {
@@ -190,6 +211,11 @@ fn records(text: &str, separator: char) -> anyhow::Result<Vec<(usize, Vec<String
         };
         // The last byte that was read ends the field.
         let raw = &field[..read - 1];
+        if raw.starts_with('"') && !raw.trim_end().ends_with('"') {
+            bail!(
+                "line {first_line} has text after a closing quotation mark: double each quotation mark within a value"
+            );
+        }
         let padding = raw.len() - raw.trim_end().len();
         record.push(String::from_utf8_lossy(&buffer[..written - padding]).into_owned());
         if is_last {
@@ -214,7 +240,7 @@ mod tests {
             let fields = row.fields().map(|(name, value)| format!("{name}={value}"));
             fields.collect::<Vec<_>>().join("|")
         };
-        Ok(from_csv(text, HEADER)?.map(|rows| rows.iter().map(show).collect()))
+        Ok(from_csv(text, HEADER, &["group"])?.map(|rows| rows.iter().map(show).collect()))
     }
 
     #[test]
@@ -248,6 +274,10 @@ mod tests {
             "user_id,password\nann,\"hunter\n",
             "user_id,password\nann,hunter,2\n",
             "user_id,password,\nann,hunter,2\n",
+            "user_id,password\nann,\"hunter\nben,\"two\n",
+            "user_id,password\nann,\"hunter\"2\n",
+            "user_id,password,group\nann,hunter\n",
+            "\nuser_id,password,password\nann,hunter,2\n",
         ] {
             let error = read(text).unwrap_err().to_string();
             assert!(
@@ -260,7 +290,7 @@ mod tests {
     #[test]
     fn a_row_is_named_by_its_first_line() {
         let text = "\nuser_id,password\n\n \nann,\"a\nb\"\n\nben,\n";
-        let rows = from_csv(text, HEADER).unwrap().unwrap();
+        let rows = from_csv(text, HEADER, &[]).unwrap().unwrap();
         let places = Vec::from_iter(rows.iter().map(|row| row.place));
         assert_eq!(places, [Place::Line(5), Place::Line(8)]);
     }

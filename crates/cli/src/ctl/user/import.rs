@@ -109,7 +109,7 @@ fn read(text: &str, hashing: &Hashing) -> anyhow::Result<Vec<Entry>> {
     if let Some(documents) = json_documents(text)? {
         return emqx::from_json(&documents, hashing);
     }
-    match rows::from_csv(text, emqx::HEADER)? {
+    match rows::from_csv(text, emqx::HEADER, &[])? {
         Some(rows) => emqx::from_rows(rows, hashing),
         None => mosquitto::read(text, hashing),
     }

@@ -70,25 +70,24 @@ impl History {
         }
     }
 
-    /// Starts the expiry, merges, repairs and verification of the local replicas' history.
+    /// Starts the merges and repairs of the local replicas' history. They also run below the floor
+    /// of the data format, because a member is removed only if the others have all history.
+    pub fn tend_replicas(&self) {
+        magpie_task::spawn(self.tasks().tend());
+    }
+
+    /// Starts the expiry and the verification of history.
     pub fn start(&self) {
-        let Self {
-            partitions,
-            control,
-            members,
-            rewrites,
-            slots: _,
-            settle_qos0: _,
-        } = self.clone();
-        magpie_task::spawn(
-            HistoryTasks {
-                partitions,
-                control,
-                members,
-                rewrites,
-            }
-            .run(),
-        );
+        self.tasks().start();
+    }
+
+    fn tasks(&self) -> HistoryTasks {
+        HistoryTasks {
+            partitions: self.partitions.clone(),
+            control: self.control.clone(),
+            members: self.members.clone(),
+            rewrites: Arc::clone(&self.rewrites),
+        }
     }
 
     /// Whether this node knows any history rule. Costs one atomic load.

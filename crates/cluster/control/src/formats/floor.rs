@@ -58,6 +58,13 @@ impl Formats {
         }))
     }
 
+    /// Whether this node keeps away from a member with an older release. It then knows nothing
+    /// about the state of the other nodes.
+    #[must_use]
+    pub fn is_beside_older_release(&self) -> bool {
+        !self.older.get().is_empty()
+    }
+
     /// For each partition, whether its leader last reported a format below the floor.
     fn partitions_below_floor(&self) -> impl Iterator<Item = Option<bool>> {
         let count = self.control.state(|it| it.settings().partitions);
@@ -71,8 +78,9 @@ impl Formats {
     fn obstacle(&self) -> Option<String> {
         let older = self.older.get();
         if !older.is_empty() {
+            let older = Vec::from_iter(older.iter().map(|it| self.control.name_of(*it)));
             return Some(format!(
-                "An older release runs on {}: upgrade every node now, or start release {} on every node and run magpie ctl upgrade first",
+                "An older release runs on {}. Either stop all nodes, and start them with this release. Or, to keep serving, start the old binary on this node again, and run magpie ctl upgrade once all nodes run {}",
                 older.join(", "),
                 Version::FLOOR_RELEASE
             ));
@@ -116,7 +124,7 @@ impl Formats {
             let channel = self.node.channels.stranger(&address);
             let reply = hello(&self.node.config, &address, &channel, None).await;
             let older = reply.ok().filter(|it| it.newest < self.node.newest())?;
-            (older.member.id == node).then_some(older.member.name)
+            (older.member.id == node).then_some(node)
         };
         let replies = futures::future::join_all(self.members.addresses().into_iter().map(ask));
         let older = Vec::from_iter(replies.await.into_iter().flatten());

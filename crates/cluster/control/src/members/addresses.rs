@@ -126,7 +126,8 @@ impl Members {
                     () = self.ask_around(&mut channels) => {}
                 }
                 // Warns only after several rounds, because all members look unreachable to a node that has just stalled.
-                if pause(retries) == PAUSE_MAX {
+                // Below the floor, the log has a better explanation.
+                if pause(retries) == PAUSE_MAX && !self.node.file.is_below_floor() {
                     self.warn_of(&missing, &warned);
                 }
             }

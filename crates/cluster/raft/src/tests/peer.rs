@@ -1,5 +1,7 @@
 //! A mock member: it grants every vote, confirms every heartbeat, and hands its append streams to the test.
 
+use futures::TryStreamExt as _;
+use futures::stream::BoxStream;
 use magpie_state::NodeId;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -10,8 +12,8 @@ use tonic::{Request, Response, Status, Streaming};
 use super::harness::Node;
 use crate::proto::raft_server::{Raft, RaftServer};
 use crate::proto::{
-    AppendReply, AppendRequest, HeartbeatsReply, HeartbeatsRequest, SnapshotPart, SnapshotReply,
-    TransferReply, TransferRequest, VoteReply, VoteRequest,
+    AppendReply, AppendRequest, HeartbeatResult, HeartbeatsReply, HeartbeatsRequest, SnapshotPart,
+    SnapshotReply, TransferReply, TransferRequest, VoteReply, VoteRequest,
 };
 
 pub(super) const PEER: NodeId = NodeId(9);
@@ -41,6 +43,13 @@ pub(super) fn start(node: &Node) -> mpsc::Receiver<Opened> {
     streams
 }
 
+fn accept(heartbeat: AppendRequest) -> AppendReply {
+    AppendReply {
+        matched: heartbeat.prev,
+        ..AppendReply::default()
+    }
+}
+
 struct Peer {
     opened: mpsc::Sender<Opened>,
 }
@@ -59,19 +68,25 @@ impl Raft for Peer {
     }
 
     async fn append(&self, request: Request<AppendRequest>) -> Reply<AppendReply> {
-        Ok(Response::new(AppendReply {
-            matched: request.into_inner().prev,
-            ..AppendReply::default()
-        }))
+        Ok(Response::new(accept(request.into_inner())))
     }
 
-    type StreamHeartbeatsStream = ReceiverStream<Result<HeartbeatsReply, Status>>;
+    type StreamHeartbeatsStream = BoxStream<'static, Result<HeartbeatsReply, Status>>;
 
     async fn stream_heartbeats(
         &self,
-        _: Request<Streaming<HeartbeatsRequest>>,
+        request: Request<Streaming<HeartbeatsRequest>>,
     ) -> Reply<Self::StreamHeartbeatsStream> {
-        Err(Status::unimplemented("a mock"))
+        let replies = request.into_inner().map_ok(|batch| {
+            let results = batch.heartbeats.into_iter().map(|it| HeartbeatResult {
+                reply: it.request.map(accept),
+            });
+            HeartbeatsReply {
+                results: results.collect(),
+                ..HeartbeatsReply::default()
+            }
+        });
+        Ok(Response::new(Box::pin(replies)))
     }
 
     async fn vote(&self, request: Request<VoteRequest>) -> Reply<VoteReply> {

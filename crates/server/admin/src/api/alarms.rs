@@ -62,6 +62,9 @@ impl PeerQuery for AlarmsQuery {
             &Counts::of(&state.metrics.render(), &status.groups),
             now_ms / 1000,
         );
+        if state.cluster()?.formats.is_beside_older_release() {
+            alarms.retain(|it| it.kind == Kind::NodeNotReady);
+        }
         let policy = state.cluster()?.access.policy().borrow().clone();
         alarms.extend(
             policy

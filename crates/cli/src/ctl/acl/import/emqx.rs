@@ -21,6 +21,9 @@ const PERMISSION: [&str; 3] = ["permission", "access", "allow"];
 
 pub(super) const HEADER: Header<'_> = [&["topic"], &PERMISSION];
 
+/// The columns that name a rule's clients. A line that lacked them would make a rule for everybody.
+pub(super) const SUBJECT: [&str; 5] = ["username", "user", "login", "clientid", "client_id"];
+
 /// The columns whose values are printed. Any other might hold a password.
 const PRINTED: &str = "type type_value login username user clientid client_id topic permission access allow action qos retain ipaddr \
                        username_re clientid_re zone zone_re listener listener_re";
