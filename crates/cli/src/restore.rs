@@ -1,12 +1,15 @@
 //! `magpie restore`: makes the data directory of a new cluster's first node. `magpie_restore` does the work; this module shows its plan.
 
+mod memory;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::bail;
-use clap::Args;
+use clap::{Args, value_parser};
 use magpie_backup::Group;
+use magpie_node::config::MemoryMax;
 use magpie_platform::open_files;
 use magpie_restore::{Choice, Coverage, Plan, Restore, Restored, Sources};
 
@@ -37,6 +40,18 @@ pub(crate) struct RestoreArgs {
     /// The number of partitions in the new cluster, which must be a multiple of the old number [default: the old number]
     #[arg(long, value_name = "N")]
     partitions: Option<u32>,
+    /// The number of replicas of each partition in the new cluster [default: the old number]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..=7))]
+    replication_factor: Option<u8>,
+    /// The memory of the node that will start on the directory. The restore refuses data that does not fit, unless this is off
+    #[arg(
+        long,
+        value_name = "SIZE|auto|off",
+        env = "MAGPIE_MEMORY_MAX",
+        default_value = "auto"
+    )]
+    #[arg(value_parser = memory::parse_limit)]
+    memory_max: MemoryMax,
     /// Do not ask before restoring from data directories
     #[arg(long)]
     yes: bool,
@@ -58,8 +73,15 @@ impl RestoreArgs {
         // A split writes a history file for each child of a partition at once. If the limit stays too low, the restore reports that.
         let _ = open_files::raise_limit();
         let has_directories = !sources.directories.is_empty();
-        let restore = Restore::prepare(sources, &self.data_dir, self.partitions)?;
+        let mut restore = Restore::prepare(sources, &self.data_dir, self.partitions)?;
+        if let Some(factor) = self.replication_factor {
+            restore.set_replication_factor(factor);
+        }
         print_plan(restore.plan(), has_directories);
+        if let Err(refusal) = memory::check(restore.plan().memory, self.memory_max) {
+            restore.cancel()?;
+            return Err(refusal);
+        }
         if !self.yes && has_directories && confirm("Restore?").is_err() {
             restore.cancel()?;
             bail!("nothing was restored; to accept this plan, answer y or pass --yes");
@@ -213,6 +235,7 @@ fn print_plan(plan: &Plan, has_directories: bool) {
             plan.partitions
         );
     }
+    println!("The replication factor is {}.", plan.replication_factor);
     if plan.backup_files > 1 {
         println!(
             "The backup is incremental. Its chain has {} files.",

@@ -185,6 +185,12 @@ impl Config {
         FIXED_BUDGET.get().or_else(|| self.memory_max.map(budget))
     }
 
+    /// The lowest memory limit that gives this [budget](Self::memory_budget).
+    #[must_use]
+    pub fn memory_limit_for(budget: u64) -> u64 {
+        (BASE_MEMORY_BYTES + budget.div_ceil(3) * 4).min(budget * 4)
+    }
+
     /// The limits of one partition in a cluster with `partitions` partitions, without its share of memory.
     pub fn limits(&self, partitions: u16) -> PartitionLimits {
         let settings = self.settings.get();

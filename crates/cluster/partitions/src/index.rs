@@ -33,6 +33,7 @@ use tokio::sync::watch;
 use crate::Config;
 use crate::shared_records::SharedRecords;
 use admission::Admission;
+pub use admission::{MESSAGE_BYTES, TOPIC_BYTES};
 use cache::Cache;
 pub use erased::ErasedKept;
 use follow::Followed;

@@ -1,5 +1,6 @@
 //! A backup with its chain as a source. Each file is read twice: once to verify it for the plan, and once for its contents.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -16,7 +17,8 @@ use magpie_state::{PartitionId, Position, Row, StateMachine as _};
 use tempfile::TempPath;
 
 use crate::erasures::LaterErasures;
-use crate::{ErasureList, Error};
+use crate::memory::Gauge;
+use crate::{ErasureList, Error, MemoryNeed};
 
 /// The backup to restore.
 pub enum BackupSource {
@@ -41,6 +43,8 @@ pub(crate) struct BackupFile {
     file: String,
     /// For each link and partition, the newest erasure that its record has dropped.
     unrecorded: Vec<Vec<Position>>,
+    /// The memory of each partition that has rows.
+    pub(crate) memory: BTreeMap<PartitionId, MemoryNeed>,
 }
 
 impl BackupFile {
@@ -60,11 +64,29 @@ impl BackupFile {
         };
         let (path, mut erasures, mut unrecorded) =
             (repository.path(&name), None::<ErasureList>, Vec::new());
+        let mut memory = BTreeMap::new();
+        let mut measured = PartitionId(0);
+        let mut gauge = Gauge::default();
         let chain = Chain::verify(&*repository, &name, parts, &mut |reader| {
             if reader.header().part.is_some() {
                 return Ok(());
             }
-            let mut list = ErasureList::of_backup(path.clone(), reader)?;
+            // The newest link has all rows.
+            let is_newest = erasures.is_none();
+            let measure = |partition: PartitionId, key: &[u8], value: &[u8]| {
+                if !is_newest {
+                    return;
+                }
+                if partition != measured {
+                    memory.insert(measured, std::mem::take(&mut gauge).need());
+                    measured = partition;
+                }
+                gauge.row(key, value);
+                if PartitionState::message_of_row(key).is_some() {
+                    gauge.record(value);
+                }
+            };
+            let mut list = ErasureList::of_backup(path.clone(), reader, measure)?;
             unrecorded.push(list.unrecorded.clone());
             match (&mut erasures, &reader.header().base) {
                 (None, _) => erasures = Some(list),
@@ -78,12 +100,14 @@ impl BackupFile {
             Ok(())
         });
         let links = chain.map_err(Error::Chain)?.links;
+        memory.insert(measured, gauge.need());
         let this = Self {
             reader: read(&*repository, &name)?,
             reading: 0,
             parts_opened: 0,
             file: name,
             unrecorded,
+            memory,
             header: links[0].header.clone(),
             path,
             repository,
@@ -137,7 +161,7 @@ impl BackupFile {
             {
                 return Ok(None);
             }
-            ErasureList::of_backup(path.clone(), &mut reader).map(Some)
+            ErasureList::of_backup(path.clone(), &mut reader, |_, _, _| ()).map(Some)
         };
         list().map_err(|error| invalid(&path, error))
     }

@@ -18,13 +18,16 @@ use magpie_state::{
 };
 use magpie_storage::{ReadOnlyLog, StoppedDataDir};
 
+use crate::memory::Gauge;
 use crate::target::{check_space, group_id, tables};
-use crate::{Error, STORE_CACHE_BYTES};
+use crate::{Error, MemoryNeed, STORE_CACHE_BYTES};
 
 /// The entries at the end of a log that are searched for its newest message.
 const RECENT_ENTRIES: u64 = 10_000;
 /// Bytes of a log whose messages are sorted at once.
 const CHUNK_BYTES: usize = 32 << 20;
+/// A larger state is not loaded to be measured, because it may not fit.
+const MEASURED_BYTES_MAX: u64 = 128 << 20;
 
 /// An open source directory. No node can start on it until this is dropped.
 pub(crate) struct Directory {
@@ -214,6 +217,32 @@ impl Replica<'_> {
             Ok(())
         }))?;
         Ok((state, damaged))
+    }
+
+    /// The memory of a partition. A large one is judged by its checkpoint, to which the log adds little.
+    pub(crate) fn memory(&self) -> Result<MemoryNeed, Error> {
+        let mut gauge = Gauge::default();
+        for row in self.stopped.rows() {
+            let Row { key, value } = self.checked(row)?;
+            gauge.row(&key, &value.and_then(RowValue::bytes).unwrap_or_default());
+        }
+        if gauge.state_bytes() <= MEASURED_BYTES_MAX {
+            let (state, _) = self.partition(&mut |(_, record)| {
+                gauge.record(&record);
+                Ok(())
+            })?;
+            return Ok(gauge.need_of(&state));
+        }
+        let mut read = self.stopped.records();
+        for row in self.stopped.rows() {
+            // The restore deals with damaged messages when it copies them.
+            if let Some(position) = PartitionState::message_of_row(&self.checked(row)?.key)
+                && let Ok(Some(record)) = read(position)
+            {
+                gauge.record(&record);
+            }
+        }
+        Ok(gauge.need())
     }
 
     /// Adds the erasures that this replica has pending or recorded. `state` is its own.

@@ -39,10 +39,11 @@ pub(crate) struct LaterErasures {
 }
 
 impl ErasureList {
-    /// Reads the sections of a backup.
+    /// Reads the sections of a backup, and also passes each row of a partition to `each_row`.
     pub(crate) fn of_backup(
         source: PathBuf,
         reader: &mut Reader<impl Read>,
+        mut each_row: impl FnMut(PartitionId, &[u8], &[u8]),
     ) -> Result<Self, magpie_backup::Error> {
         let (mut erasures, mut unrecorded, mut indexes) = (Vec::new(), Vec::new(), Vec::new());
         while let Some(section) = reader.next_section()? {
@@ -51,6 +52,7 @@ impl ErasureList {
             };
             let mut state = PartitionState::default();
             while let Some((key, value)) = reader.next_row()? {
+                each_row(partition, &key, &value);
                 let found =
                     KnownErasures::in_row(&key, &value).map_err(|error| reader.damaged(&error))?;
                 erasures.extend(found.into_iter().map(|it| (partition, it)));

@@ -10,6 +10,7 @@
 //! With [`Sources::is_state_only`], step 3 copies nothing. [`Refill`] later sends the history to the running cluster.
 //!
 //! All states are in memory at once, as they are on the node that starts from them. Queued messages and history are not.
+//! The plan has an estimate of that `memory`.
 
 mod backup_file;
 mod directory;
@@ -17,6 +18,7 @@ mod erasures;
 mod error;
 mod history;
 mod inspect;
+mod memory;
 mod plan;
 mod refill;
 mod restore;
@@ -27,6 +29,7 @@ pub use erasures::ErasureList;
 pub use error::Error;
 pub use history::Shortfall;
 pub use inspect::{Inspected, inspect};
+pub use memory::MemoryNeed;
 pub use plan::{Choice, Coverage, Plan};
 pub use refill::{Awaited, CallError, Refill, RefillEvent, Refilled, RunningCluster};
 pub use restore::{Restore, Restored, Sources};

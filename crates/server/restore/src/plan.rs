@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use magpie_backup::Group;
 use magpie_state::{ClusterId, NodeId};
 
-use crate::Error;
 use crate::backup_file::BackupFile;
 use crate::directory::Directory;
+use crate::{Error, MemoryNeed};
 
 /// The sources that a restore is going to use.
 #[derive(Debug)]
@@ -19,6 +19,10 @@ pub struct Plan {
     pub groups: Vec<(Group, Option<Choice>)>,
     /// The number of partitions in the new cluster.
     pub partitions: u16,
+    /// The number of replicas of each partition in the new cluster.
+    pub replication_factor: u8,
+    /// The memory that the restore and the first node need.
+    pub memory: MemoryNeed,
     /// Whether the only source is a backup without message history.
     pub omits_history: bool,
     /// Whether the source is the result of `magpie import`.

@@ -20,7 +20,7 @@ use crate::directory::{Directory, Replica};
 use crate::history::{Erased, NewHistory, Shortfall};
 use crate::plan::{choose, common_cluster};
 use crate::target::{NewGroup, Target};
-use crate::{BackupSource, Choice, ErasureList, Error, Plan};
+use crate::{BackupSource, Choice, ErasureList, Error, MemoryNeed, Plan};
 
 /// The distance above the sources' indexes if the clock is of no use.
 const INDEX_JUMP: u64 = 1 << 36;
@@ -128,6 +128,11 @@ impl Restore {
         &self.loader.plan
     }
 
+    /// Gives the new cluster this number of replicas of each partition, instead of the old one.
+    pub const fn set_replication_factor(&mut self, factor: u8) {
+        self.loader.plan.replication_factor = factor;
+    }
+
     /// Removes the temporary files. No node starts on the new directory, and another restore accepts it.
     ///
     /// # Errors
@@ -209,6 +214,17 @@ impl Loader {
                 other: (list.source.clone(), list.cluster),
             });
         }
+        let mut memory = MemoryNeed::of_control(control.memory());
+        for (partition, (group, choice)) in (0..).map(PartitionId).zip(&groups[1..]) {
+            let Some(choice) = choice else { continue };
+            let need = match chosen(&directories, *group, choice)? {
+                Some(replica) => Some(replica.memory()?),
+                None => backup
+                    .as_ref()
+                    .and_then(|it| it.memory.get(&partition).copied()),
+            };
+            memory = memory.and(need.unwrap_or_default());
+        }
         let later = backup
             .as_ref()
             .map(|it| it.later_erasures(!directories.is_empty()))
@@ -239,6 +255,8 @@ impl Loader {
                 cluster,
                 groups,
                 partitions: split.partitions(),
+                replication_factor: control.settings().replication_factor,
+                memory,
                 omits_history: directories.is_empty()
                     && backup.as_ref().is_some_and(|it| it.header.omits_history),
                 is_import: backup.as_ref().is_some_and(|it| it.header.is_import),
@@ -303,6 +321,8 @@ impl Loader {
         };
         let node = NodeId(draw()?);
         self.control.split(self.plan.partitions, index);
+        self.control
+            .restore_replication_factor(self.plan.replication_factor);
         (self.control).restore(node, u128::from(draw()?) << 64 | u128::from(draw()?));
 
         let mut contents = Contents::default();

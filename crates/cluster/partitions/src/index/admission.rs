@@ -10,9 +10,9 @@ use magpie_state::partition::light_amount_max;
 use super::topics::Publisher;
 
 /// The memory of a message, in the index and among the state's kept positions.
-pub(super) const MESSAGE_BYTES: u64 = 64;
+pub const MESSAGE_BYTES: u64 = 64;
 /// The memory of a topic that has messages, besides its name.
-pub(super) const TOPIC_BYTES: u64 = 336;
+pub const TOPIC_BYTES: u64 = 336;
 /// A publisher with at most the reserve divided by this is light. The messages from before a start
 /// have no known publisher, so there may be no heavier one to compare it with.
 const LIGHT_DIVISOR: u64 = 8;
