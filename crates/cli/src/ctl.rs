@@ -80,8 +80,8 @@ enum Command {
     Remove(nodes::RemoveArgs),
     /// Move clients and leaderships off the node before it is stopped
     ///
-    /// Shows the effect first, and asks for confirmation on a terminal. In a cluster of three or more nodes, it is refused while another node is down, draining
-    /// or not ready.
+    /// Shows the effect first, and asks for confirmation on a terminal. In a cluster of three or more nodes, it is refused while another node is draining or
+    /// not ready, or is down and cannot be spared too.
     Drain(drain::DrainArgs),
     /// End a drain: the node accepts clients and leaderships again
     Undrain(drain::UndrainArgs),

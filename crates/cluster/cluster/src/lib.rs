@@ -58,8 +58,8 @@ pub use magpie_delivery::{
 pub use magpie_partitions::{
     ActivityKind, Attach, Attached, BrokenLink, CONTROL, ChatActivity, Clock, ClusterSettings,
     Committed, Config, ConfigError, ConsistencyCheck, Detach, Direct, DirectOutcome, Error, Event,
-    Events, Exception, Fatal, ForeignId, ForeignSeed, GroupStatus, Handover, LogStatus, Mark,
-    MemberStatus, PartitionContents, Readiness, RetentionRule, SecretMatch, SecretRefusals,
+    Events, Exception, Fatal, ForeignId, ForeignSeed, GroupStatus, Handover, LogStatus, Margin,
+    Mark, MemberStatus, PartitionContents, Readiness, RetentionRule, SecretMatch, SecretRefusals,
     ShareMember, ShareTarget, StartError, Status, Submission, Submitted, TopicRoutes, Upgrade,
     UpgradeBlocker, Watch, ZoneStatus, group_of,
 };

@@ -1,5 +1,7 @@
 //! Assembles the status report for operators from all parts of the control plane.
 
+mod margin;
+
 use std::collections::{BTreeMap, HashMap};
 
 use magpie_partitions::interface::group_ids::group_of;
@@ -108,6 +110,7 @@ impl ControlPlane {
             routes,
             foreign_seeds: self.health.seed_check.foreign_seeds(),
             secret_refusals: self.members.secret_refusals(),
+            margin: self.members.margin(),
             under_replicated: self.under_replicated(&lacking),
             missing_history: self.by_name(&lacking),
             zones: self.members.zone_status(&zones),

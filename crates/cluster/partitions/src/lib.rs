@@ -40,7 +40,7 @@ pub use interface::publish::{
     Committed, Direct, DirectOutcome, Exception, ShareTarget, Submission, Submitted, TopicRoutes,
 };
 pub use interface::status::{
-    BrokenLink, ConsistencyCheck, Fatal, ForeignSeed, GroupStatus, LogStatus, MemberStatus,
+    BrokenLink, ConsistencyCheck, Fatal, ForeignSeed, GroupStatus, LogStatus, Margin, MemberStatus,
     PartitionContents, ReplicaMemory, SecretMatch, SecretRefusals, StartError, Status, Upgrade,
     UpgradeBlocker, ZoneStatus,
 };

@@ -24,16 +24,21 @@ pub struct Members {
     pub learners: BTreeSet<NodeId>,
     /// Whether the group is in joint consensus, which needs a majority of both the old and the new voters.
     pub is_joint: bool,
+    /// The old and the new voters during joint consensus. The leaders of release 0.7.0 do not report them.
+    pub joint: Option<[BTreeSet<NodeId>; 2]>,
     /// Index of the entry that set this membership; 0 if the group was never initialized.
     pub index: u64,
 }
 
 impl Members {
     pub(super) fn new(membership: &Membership, index: Option<u64>) -> Self {
+        let sets = membership.get_joint_config().iter();
+        let sets = sets.map(|set| set.iter().copied().map(NodeId).collect::<BTreeSet<_>>());
         Self {
             voters: membership.voter_ids().map(NodeId).collect(),
             learners: membership.non_write_voter_ids().map(NodeId).collect(),
             is_joint: membership.get_joint_config().len() > 1,
+            joint: Vec::from_iter(sets).try_into().ok(),
             index: index.unwrap_or(0),
         }
     }
@@ -41,6 +46,20 @@ impl Members {
     /// Voters and learners.
     pub fn all(&self) -> impl Iterator<Item = NodeId> {
         self.voters.union(&self.learners).copied()
+    }
+
+    /// How many of the voters that `count` the group can lose and still commit; `None` if they are
+    /// no majority. Joint consensus whose two sets are unknown is taken to spare none.
+    pub fn spare_voters(&self, counts: impl Fn(NodeId) -> bool) -> Option<u32> {
+        let spare = |voters: &BTreeSet<NodeId>| {
+            let counted = voters.iter().filter(|node| counts(**node)).count();
+            u32::try_from(counted.checked_sub(voters.len() / 2 + 1)?).ok()
+        };
+        match &self.joint {
+            Some([old, new]) => spare(old).min(spare(new)),
+            None if self.is_joint => spare(&self.voters).map(|_| 0),
+            None => spare(&self.voters),
+        }
     }
 }
 

@@ -400,6 +400,7 @@ mod tests {
             routes: 0,
             foreign_seeds: Vec::new(),
             secret_refusals: SecretRefusals::default(),
+            margin: None,
             under_replicated: Vec::new(),
             missing_history: [].into(),
             zones: Vec::new(),

@@ -49,18 +49,36 @@ impl Health {
             .or_else(|| self.members.history_objection())
     }
 
+    /// Whether every group that has a voter on one of the `absent` members keeps a dependable
+    /// majority without this node too. That holds with five replicas, and after a rebuild.
+    pub fn can_spare_beside(&self, absent: &[NodeId]) -> bool {
+        self.all_groups().into_iter().all(|group| {
+            self.members.peers.report_of(group).is_some_and(|report| {
+                let is_affected = absent.iter().any(|it| report.members.voters.contains(it));
+                !is_affected || survives(&report, self.node.id(), |node| self.stays(node))
+            })
+        })
+    }
+
+    fn all_groups(&self) -> Vec<GroupId> {
+        self.control.state(|state| {
+            let partitions = state.placement().keys().copied().map(group_of);
+            [CONTROL].into_iter().chain(partitions).collect()
+        })
+    }
+
+    /// Whether another member can be relied on while this node is stopped.
+    fn stays(&self, node: NodeId) -> bool {
+        let age = self.node.config.quorum_lost_after;
+        self.members.is_dependable(node) && !self.members.peers.is_recovering(node, age)
+    }
+
     fn majority_objection(&self) -> Option<String> {
-        let partitions: Vec<_> = self
-            .control
-            .state(|state| state.placement().keys().copied().collect());
-        let groups = partitions.into_iter().map(group_of);
-        let (peers, age) = (&self.members.peers, self.node.config.quorum_lost_after);
-        [CONTROL].into_iter().chain(groups).find_map(|group| {
+        self.all_groups().into_iter().find_map(|group| {
             // An outdated report counts too, because the group may be electing a leader.
-            let report = peers.report_of(group)?;
-            let responds = |node| peers.hears(node, age);
-            let stays = |node| self.members.is_dependable(node) && !peers.is_recovering(node, age);
-            is_needed(&report, self.node.id(), responds, stays).then(|| {
+            let report = self.members.peers.report_of(group)?;
+            let responds = |node| self.members.hears(node);
+            is_needed(&report, self.node.id(), responds, |node| self.stays(node)).then(|| {
                 format!(
                     "{} needs this node for its majority: another node is down, slow, draining or catching up. Run magpie ctl nodes",
                     name_of(group)
@@ -95,13 +113,16 @@ fn is_needed(
     if voters.len() < 3 || !voters.contains(&this) {
         return false;
     }
-    let is_majority = |count: usize| count * 2 > voters.len();
-    let others = || voters.iter().copied().filter(|node| *node != this);
-    let responding = others().filter(|node| responds(*node));
-    let dependable = others().filter(|node| stays(*node) && !report.lagging.contains(node));
-    // Joint consensus needs two majorities, which the report does not list.
-    report.members.is_joint
-        || (is_majority(responding.count() + 1) && !is_majority(dependable.count()))
+    let is_running = |node| node == this || responds(node);
+    let has_majority = report.members.spare_voters(is_running).is_some();
+    // The voters are about to change, so the report says little about the time of the stop.
+    has_majority && (report.members.is_joint || !survives(report, this, stays))
+}
+
+/// Whether a group has a dependable majority without `this`.
+fn survives(report: &Report, this: NodeId, stays: impl Fn(NodeId) -> bool) -> bool {
+    let counts = |node| node != this && stays(node) && !report.lagging.contains(&node);
+    report.members.spare_voters(counts).is_some()
 }
 
 #[cfg(test)]
@@ -169,6 +190,33 @@ mod tests {
         assert!(check(five(), &[4, 5], &[]));
         let mut joint = five();
         joint.members.is_joint = true;
-        assert!(check(joint, &[], &[]));
+        assert!(check(joint.clone(), &[], &[]));
+        joint.members.joint = Some([ids(&[1, 2, 3, 4, 5]), ids(&[1, 2, 3])]);
+        assert!(check(joint.clone(), &[3], &[]));
+        assert!(
+            !check(joint, &[2, 3], &[]),
+            "the new voters have no majority"
+        );
+    }
+
+    #[test]
+    fn a_group_spares_the_voters_beyond_each_of_its_majorities() {
+        let spare = |report: &Report, down: &[u64]| {
+            report.members.spare_voters(|node| !down.contains(&node.0))
+        };
+        assert_eq!(spare(&report(&[1], &[], &[]), &[]), Some(0));
+        let three = report(&[1, 2, 3], &[4], &[]);
+        assert_eq!(spare(&three, &[4]), Some(1));
+        assert_eq!(spare(&three, &[3]), Some(0));
+        assert_eq!(spare(&three, &[2, 3]), None);
+        assert_eq!(spare(&report(&[1, 2, 3, 4, 5], &[], &[]), &[]), Some(2));
+        let mut moving = report(&[1, 2, 3, 4], &[], &[]);
+        assert_eq!(spare(&moving, &[]), Some(1));
+        moving.members.is_joint = true;
+        assert_eq!(spare(&moving, &[]), Some(0));
+        moving.members.joint = Some([ids(&[1, 2, 3]), ids(&[1, 2, 4])]);
+        assert_eq!(spare(&moving, &[]), Some(1));
+        assert_eq!(spare(&moving, &[3, 4]), Some(0));
+        assert_eq!(spare(&moving, &[1, 3]), None);
     }
 }

@@ -42,6 +42,8 @@ impl Members {
                 voters: nodes(&led.voters),
                 learners: nodes(&led.learners),
                 is_joint: led.is_joint,
+                joint: (!led.old_voters.is_empty())
+                    .then(|| [nodes(&led.old_voters), nodes(&led.new_voters)]),
                 index: 0,
             },
             lagging: nodes(&led.lagging),
@@ -97,6 +99,7 @@ fn led_here<M: magpie_state::StateMachine>(
     let ids = |nodes: &std::collections::BTreeSet<NodeId>| nodes.iter().map(|id| id.0).collect();
     let lagging = members.all();
     let lagging = lagging.filter(|node| *node != this && !metrics.has_caught_up(*node));
+    let [old_voters, new_voters] = members.joint.clone().unwrap_or_default();
     Some(proto::Led {
         group: group.group().0,
         term: metrics.term,
@@ -104,6 +107,8 @@ fn led_here<M: magpie_state::StateMachine>(
         voters: ids(&members.voters),
         learners: ids(&members.learners),
         is_joint: members.is_joint,
+        old_voters: ids(&old_voters),
+        new_voters: ids(&new_voters),
         lagging: lagging.map(|node| node.0).collect(),
         is_below_floor: false,
     })

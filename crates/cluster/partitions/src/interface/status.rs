@@ -37,12 +37,25 @@ pub struct Status {
     pub foreign_seeds: Vec<ForeignSeed>,
     /// The nodes outside the cluster that have no secret in common with this node.
     pub secret_refusals: SecretRefusals,
+    /// How many more nodes may fail; `None` until the cluster is formed.
+    pub margin: Option<Margin>,
     /// The partitions with fewer replicas than the replication factor and the members allow, in ascending order.
     pub under_replicated: Vec<u16>,
     /// By node name, the partitions whose history that node is still copying.
     pub missing_history: BTreeMap<String, Vec<u16>>,
     /// The members' zones, by name.
     pub zones: Vec<ZoneStatus>,
+}
+
+/// How many more nodes may fail before a Raft group loses its majority.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Margin {
+    /// That number. It is also 0 if a group has lost its majority already.
+    pub failures: u32,
+    /// Whether the control group tolerates no more than that.
+    pub is_control_weakest: bool,
+    /// The partitions that tolerate no more than that, in ascending order.
+    pub weakest_partitions: Vec<u16>,
 }
 
 /// A zone, and the Raft groups that would have no majority without it.

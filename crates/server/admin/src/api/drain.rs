@@ -1,4 +1,5 @@
-//! `/drain`: moves clients and leaderships off this node, unless another node is already out of service.
+//! `/drain`: moves clients and leaderships off this node, unless another node is already out of service. A node that is down
+//! is no obstacle if the cluster can spare both.
 //!
 //! Two drains may race. Each node first sets a claim and then queries all others, so at least one of them sees the other's claim or drain. The node with
 //! the higher id gives up, and the one with the lower id waits for that. This needs no quorum.
@@ -50,7 +51,7 @@ pub(super) fn routes() -> Vec<Route> {
             )
             .response(202, "Draining has begun. `/status` shows the progress in `draining`, `clients` and `groups[].leading`.")
             .response(404, UNKNOWN)
-            .response(409, "Another node is down, draining or not ready in a cluster of three or more; or the name is ambiguous."),
+            .response(409, "In a cluster of three or more, another node is draining or not ready, or is down and cannot be spared too; or the name is ambiguous."),
         Route::delete("/drain", undrain)
             .scopes(&[Admin])
             .per_node()
@@ -186,12 +187,13 @@ impl PeerQuery for DrainCommand {
                 let (others, status) = (others(cluster).await, cluster.status());
                 let ready = others.iter().filter(|(_, it)| *it == Service::Ready);
                 Ok(Some(DrainPreview {
-                    node: status.node_name,
+                    node: status.node_name.clone(),
                     draining: state.is_draining(),
                     clients: node.totals().clients,
                     leading: status.groups.iter().filter(|group| group.leading).count(),
                     other_nodes_ready: ready.count(),
-                    refusal: refusal(&others).filter(|_| !state.is_draining()),
+                    refusal: refusal(&others, status.members.len())
+                        .filter(|_| !state.is_draining()),
                 }))
             }
             Self::Drain { force } => {
@@ -213,13 +215,13 @@ impl PeerQuery for DrainCommand {
     }
 }
 
-/// Fails unless all other nodes are in service. The caller holds a claim.
+/// Fails unless all [`others`] are in service. The caller holds a claim.
 async fn check(cluster: &Cluster) -> Result<(), String> {
     let this = cluster.node_id().to_string();
     let deadline = Instant::now() + CLAIM_WITHIN;
     loop {
         let others = others(cluster).await;
-        let Some(why) = refusal(&others) else {
+        let Some(why) = refusal(&others, cluster.status().members.len()) else {
             return Ok(());
         };
         let will_be_ready = others.iter().all(|(member, service)| {
@@ -233,6 +235,7 @@ async fn check(cluster: &Cluster) -> Result<(), String> {
 }
 
 /// Queries all other members. That includes those recorded as down, because this node may not have learned of their return yet.
+/// Those that are in fact down are left out if all groups keep their majorities without them and this node.
 async fn others(cluster: &Cluster) -> Vec<(MemberStatus, Service)> {
     let members = cluster.status().members.into_iter();
     let asked = members
@@ -246,10 +249,19 @@ async fn others(cluster: &Cluster) -> Vec<(MemberStatus, Service)> {
             };
             (member, service)
         });
-    futures::future::join_all(asked).await
+    let mut others = futures::future::join_all(asked).await;
+    let is_absent = |(member, service): &(MemberStatus, Service)| {
+        *service == Service::Down && member.state == "down"
+    };
+    let absent = others.iter().filter(|it| is_absent(it));
+    let absent = Vec::from_iter(absent.filter_map(|(member, _)| nodes::id_of(member).ok()));
+    if cluster.health.can_spare_beside(&absent) {
+        others.retain(|it| !is_absent(it));
+    }
+    others
 }
 
-fn refusal(others: &[(MemberStatus, Service)]) -> Option<String> {
+fn refusal(others: &[(MemberStatus, Service)], members: usize) -> Option<String> {
     let obstacles = others.iter().filter_map(|(member, service)| {
         let what = match service {
             _ if member.set_aside => "is slow and set aside",
@@ -262,7 +274,7 @@ fn refusal(others: &[(MemberStatus, Service)]) -> Option<String> {
         Some(format!("{} {what}", member.name))
     });
     let obstacles: Vec<String> = obstacles.collect();
-    (others.len() + 1 >= GUARDED_NODES_MIN && !obstacles.is_empty()).then(|| {
+    (members >= GUARDED_NODES_MIN && !obstacles.is_empty()).then(|| {
         format!(
             "the drain is refused, because {}: bring every other node back into service first (restart it, or run magpie ctl undrain), or force the \
              drain with --force (API: force=true)",

@@ -38,6 +38,7 @@ fn check_in(
         voters: ids(voters),
         learners: ids(learners),
         is_joint: false,
+        joint: None,
         index: 1,
     };
     let caught_up = ids(caught_up);
