@@ -58,6 +58,42 @@ pub(crate) const POINTS: [&str; 23] = [
 /// The fail point at which the next node dies.
 pub(crate) static ARMED: Mutex<Option<String>> = Mutex::new(None);
 
+/// The fail points between the steps of a replica's move.
+pub(crate) const MOVE_POINTS: [&str; 6] = [
+    "move.placed",
+    "move.changing",
+    "move.changed",
+    "replica.dropped",
+    "snapshot.installed",
+    "snapshot.sent",
+];
+
+pub(crate) static TRAP: Mutex<Option<Trap>> = Mutex::new(None);
+
+/// Waits for a step of a move.
+pub(crate) enum Trap {
+    /// It springs at the last of so many [`MOVE_POINTS`], and `kills` the node that is there.
+    Set { steps: u32, kills: bool },
+    /// With that node.
+    Sprung(usize),
+}
+
+/// Counts a step, and returns whether the node must die.
+fn springs_trap(point: &str, node: usize) -> bool {
+    let mut trap = lock(&TRAP);
+    let Some(Trap::Set { steps, kills }) = &mut *trap else {
+        return false;
+    };
+    if *steps > 1 {
+        *steps -= 1;
+        return false;
+    }
+    let kills = *kills;
+    *trap = Some(Trap::Sprung(node));
+    count(format_args!("healing: a mishap at {point}"));
+    kills
+}
+
 struct Hooks {
     tiny: Vec<String>,
 }
@@ -81,7 +117,10 @@ impl Simulation for Hooks {
 
     fn reach(&self, point: &str) {
         let is_armed = lock(&ARMED).take_if(|it| it == point).is_some();
-        if is_armed && threads::process().is_some() {
+        let Some(node) = threads::process().map(|it| it.machine) else {
+            return;
+        };
+        if is_armed || (MOVE_POINTS.contains(&point) && springs_trap(point, node)) {
             count(format_args!("death at {point}"));
             threads::die();
         }

@@ -97,6 +97,9 @@ impl Machine {
         let hold = settings.entry("cluster.log_hold".into());
         hold.or_insert_with(|| "0s".into());
         settings.extend(fixed.map(|(key, value)| (key.to_owned(), value)));
+        if let Some(zone) = plan.zones.get(index) {
+            settings.insert("zone".into(), format!("zone{zone}"));
+        }
         if plan.has_certificates() {
             settings
                 .extend(certificates::settings(dir).map(|(key, value)| (key.to_owned(), value)));

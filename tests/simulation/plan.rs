@@ -4,13 +4,16 @@
 
 mod faults;
 mod generate;
+mod healing;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 pub(crate) use faults::{Effect, Fault, Filter, Side, Slowness, Sources};
+pub(crate) use healing::{Event, Mishap, Stage, Victims};
 
 /// Open to all devices, unless a rule or a token denies them.
 pub(crate) const OPEN_CHATS: [&str; 2] = ["chat/a", "chat/b"];
@@ -46,6 +49,10 @@ pub(crate) const CERTIFICATE_IDS: &str = "auth.certificate_client_id";
 /// With this setting, a sensor sometimes overflows the buffer of stored QoS 0 messages.
 pub(crate) const SMALL_QOS0_BUFFER: (&str, &str) = ("cluster.qos0_buffer_bytes", "4KiB");
 
+/// A plan with this setting, in whole seconds, ends with a check of the placement.
+pub(crate) const REBUILD_AFTER: &str = "cluster.rebuild_after";
+pub(crate) const FACTOR: &str = "replication_factor";
+
 /// The settings for [`Fault::Greed`]. The plan's devices need less than a third of each limit.
 pub(crate) const SMALL_LIMITS: [(&str, &str); 6] = [
     ("partitions", "1"),
@@ -55,7 +62,10 @@ pub(crate) const SMALL_LIMITS: [(&str, &str); 6] = [
     ("cluster.retained_max", "32"),
     ("cluster.sessions_max", "32"),
 ];
-/// `cluster.message_hold_bytes` in a plan with [`Fault::Hoard`]. The devices queue far less.
+/// With this setting, an outage in [`Fault::Healing`] includes a flood of messages. That needs a
+/// plan without devices.
+pub(crate) const HOLD: &str = "cluster.message_hold_bytes";
+/// The value of [`HOLD`], also in a plan with [`Fault::Hoard`]. The devices queue far less.
 pub(crate) const HOLD_BYTES: usize = 2 << 20;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -67,6 +77,9 @@ pub(crate) struct Plan {
     pub(crate) seed: u64,
     /// The nodes that form the cluster. There is one more machine.
     pub(crate) nodes: usize,
+    /// The zone of each machine; empty if they have none.
+    #[serde(default)]
+    pub(crate) zones: Vec<usize>,
     pub(crate) settings: BTreeMap<String, String>,
     /// The groups of [sizes](magpie_failpoint::Size) that are tiny.
     pub(crate) tiny: Vec<String>,
@@ -237,6 +250,19 @@ impl Plan {
     /// The time that the links add to an observer's connects, subscription, join, message and removal.
     pub(crate) fn observation_ms(&self) -> u64 {
         30 * self.round_trip_ms()
+    }
+
+    /// The replication factor at the start.
+    pub(crate) fn factor(&self) -> usize {
+        let factor = self.settings.get(FACTOR);
+        factor.map_or(3, |it| it.parse().expect("a number"))
+    }
+
+    /// `None` if no replica is rebuilt within a run.
+    pub(crate) fn rebuild_after(&self) -> Option<Duration> {
+        let seconds = self.settings.get(REBUILD_AFTER)?.trim_end_matches('s');
+        let time = Duration::from_secs(seconds.parse().expect("whole seconds"));
+        (!time.is_zero()).then_some(time)
     }
 
     pub(crate) fn has_chats(&self) -> bool {

@@ -30,6 +30,9 @@ struct Args {
     /// Start no further seed after this many seconds
     #[arg(long, conflicts_with = "list")]
     seconds: Option<u64>,
+    /// Generate only plans with five to nine nodes, in which replicas move
+    #[arg(long, conflicts_with = "plan")]
+    large: bool,
     /// Exit at the first failure
     #[arg(long)]
     fail_fast: bool,
@@ -194,6 +197,7 @@ fn run_test(
         (Test::Runner, _) => return self_test::run(),
         (Test::Regression(file), _) => (stored::read_regression(file)?, args.attempts),
         (Test::Plan(file), _) => (stored::read(file)?, args.attempts),
+        (&Test::Seed(seed), None) if args.large => (Plan::generate_large(seed), 1),
         (&Test::Seed(seed), None) => (Plan::generate(seed), 1),
         (&Test::Seed(seed), Some(file)) => (
             Plan {

@@ -9,7 +9,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::check;
 use crate::plan::{
-    Action, EXPIRE_WITHIN, Fault, GROUPS, Leave, OPEN_CHATS, Role, Sources, Step, USERS,
+    Action, EXPIRE_WITHIN, Fault, GROUPS, Leave, OPEN_CHATS, REBUILD_AFTER, Role, Sources, Step,
+    USERS,
 };
 use crate::record::{At, Record, Violation};
 use crate::story::{count, tell};
@@ -17,8 +18,8 @@ use crate::workload::api::Request;
 use crate::workload::backups;
 use crate::workload::device::Device;
 use crate::workload::{
-    backend, cached_device, changes, deletions, faults, import, moderator, other_broker, receiver,
-    rollback, sensors, settings, teardown,
+    backend, cached_device, changes, deletions, faults, healing, import, moderator, other_broker,
+    receiver, rollback, sensors, settings, teardown,
 };
 use crate::world::World;
 
@@ -134,6 +135,10 @@ async fn follow_plan(world: &Rc<World>, devices: &[Device]) -> Result<(), Violat
     {}
     tell("operator", "all faults have ended");
     world.all_ready().await?;
+    if world.plan.settings.contains_key(REBUILD_AFTER) {
+        let checking = Box::pin(healing::check(world));
+        world.within("the placement settles", checking).await??;
+    }
     while world
         .within("a call to the API", calls.join_next())
         .await?

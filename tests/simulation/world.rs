@@ -16,8 +16,10 @@ use crate::network::{self, Links, Stacks};
 use crate::os::{self, threads};
 use crate::plan::Plan;
 use crate::record::{At, Record, Violation};
+use crate::story::count;
 use crate::workload::backups::Backups;
 use crate::workload::changes::Denials;
+use crate::workload::healing::factor::Factor;
 use crate::workload::settings::Configured;
 use crate::{check, hooks, scenario};
 
@@ -29,7 +31,7 @@ pub(crate) const CA_FILE: &str = "ca.pem";
 const TICK: Duration = Duration::from_millis(5);
 /// How long the cluster may take for anything.
 const SETTLES_WITHIN: Duration = Duration::from_secs(90);
-/// How often that time starts again, because slow devices are still receiving messages.
+/// How often that time starts again, because slow devices are still receiving messages, or stages are passing.
 const EXTENSIONS_MAX: usize = 4;
 /// The restarts that make a crash loop, and the longest time that the node then stays aside.
 const CRASHES_MIN: usize = 3;
@@ -41,6 +43,9 @@ pub(crate) struct World {
     pub(crate) links: Links,
     pub(crate) record: RefCell<Record>,
     pub(crate) partitions: Cell<u32>,
+    pub(crate) factor: Factor,
+    /// How often the cluster has settled after a [`Stage`](crate::plan::Stage). That counts as progress.
+    pub(crate) stages: Cell<usize>,
     /// Apart from the nodes' randomness, so that a stored plan keeps more of its meaning when their code changes. Each device has its own too.
     rng: RefCell<Rng>,
     /// The number of faults that make the sink's receiver fail.
@@ -72,6 +77,7 @@ pub(crate) fn run(plan: Plan) -> Vec<Violation> {
     std::fs::write(CA_FILE, ca.cert.pem()).expect("a writable directory");
     let metrics = Metrics::install().expect("the only recorder");
     magpie_dial::simulated::install(&Stacks);
+    count(format_args!("cluster: {} nodes", plan.nodes));
     hooks::install(plan.tiny.clone());
     let latency_max = Duration::from_millis(plan.latency_max_ms);
     let mut sim = turmoil::Builder::new()
@@ -91,6 +97,8 @@ pub(crate) fn run(plan: Plan) -> Vec<Violation> {
         rng: Rng::with_seed(plan.seed).into(),
         record: Record::new(plan.clone()).into(),
         partitions: Cell::new(plan.settings["partitions"].parse().expect("a number")),
+        factor: Factor::new(&plan),
+        stages: Cell::default(),
         receiver_faults: Cell::default(),
         rollbacks: Cell::default(),
         acknowledged: Notify::new(),
@@ -211,6 +219,7 @@ impl World {
                 .iter()
                 .map(|it| it.deliveries.len())
                 .sum::<usize>()
+                + self.stages.get()
         };
         let mut work = Box::pin(work);
         for _ in 0..EXTENSIONS_MAX {

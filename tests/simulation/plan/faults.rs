@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Stage;
+
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Fault {
     Stop(usize),
@@ -55,6 +57,8 @@ pub(crate) enum Fault {
     /// The operator begins a rebalance, and abandons it.
     Rebalance,
     AddNode,
+    /// The operator changes the replication factor, and waits only for the answer.
+    SetFactor(usize),
     /// This and the following ones wait until the cluster is healthy, and other faults then wait for them.
     RemoveNode(usize),
     /// As `Slow`, and checks what is promised if there is no other fault. A slowness of one node
@@ -66,6 +70,9 @@ pub(crate) enum Fault {
         node: usize,
         faults: Vec<Self>,
     },
+    /// Checks how the cluster heals after each stage, and ends with the return of all dead members.
+    /// It needs [`REBUILD_AFTER`](super::REBUILD_AFTER), and a plan without distances.
+    Healing(Vec<Stage>),
     /// One user queues more than [`HOLD_BYTES`](super::HOLD_BYTES) in the only partition. No other may lose a message.
     Hoard,
     /// Kills a node for the duration, and counts snapshots, releases and empty tail chunks. It needs
@@ -143,6 +150,9 @@ pub(crate) enum Fault {
         /// With a backup alone: history is filled in while the cluster serves, and while other faults strike.
         #[serde(default)]
         is_state_only: bool,
+        /// The new replication factor. A plan that changes the factor needs it, because the backup may be older.
+        #[serde(default)]
+        factor: Option<usize>,
     },
 }
 

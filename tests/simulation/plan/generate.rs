@@ -3,6 +3,7 @@
 mod amendments;
 mod clocks;
 mod faults;
+mod healing;
 mod memberships;
 mod outcasts;
 mod shape;
@@ -149,26 +150,19 @@ struct Generator {
 }
 
 impl Plan {
+    /// A plan with five to nine nodes, in which replicas move.
+    pub(crate) fn generate_large(seed: u64) -> Self {
+        Generator::new(seed).healing_plan(&[5, 5, 6, 6, 7, 7, 8, 9, 9])
+    }
+
     pub(crate) fn generate(seed: u64) -> Self {
         let mut it = Generator::new(seed);
-
+        if seed % 5 == 3 {
+            return it.healing_plan(&[3, 4, 4, 5, 5, 5, 6, 6, 7, 8, 9]);
+        }
         it.choose_shape();
         let faults = it.choose_faults();
-        // Only a chat with two members has unread messages and push events.
-        for user in (0..USERS).filter(|_| it.plan.settings.contains_key("cluster.chats")) {
-            it.plan.steps.push((
-                0,
-                Step::Change(Change::Join {
-                    user,
-                    group: 0,
-                    qos: 1,
-                    lacks: Vec::new(),
-                }),
-            ));
-        }
-        for kind in [Use::Join, Use::Join, Use::Subscribe, Use::Subscribe] {
-            it.add(kind);
-        }
+        it.begin();
         it.maybe_add_old_history();
         let fault_in = it.pick(&[4, 8, 16]);
         for _ in 0..it.rng.usize(50..=110) {
@@ -261,6 +255,7 @@ impl Generator {
             seed,
             devices: devices.collect(),
             nodes: pick(&mut rng, &[1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5]),
+            zones: Vec::new(),
             settings,
             // Whole segments take long to fill with zeros, and are never used up.
             tiny: SIZES
@@ -378,6 +373,25 @@ impl Generator {
 
     fn one_in(&mut self, count: u8) -> bool {
         self.rng.u8(..count) == 0
+    }
+
+    /// Adds the first memberships and subscriptions.
+    fn begin(&mut self) {
+        // Only a chat with two members has unread messages and push events.
+        for user in (0..USERS).filter(|_| self.plan.settings.contains_key("cluster.chats")) {
+            self.plan.steps.push((
+                0,
+                Step::Change(Change::Join {
+                    user,
+                    group: 0,
+                    qos: 1,
+                    lacks: Vec::new(),
+                }),
+            ));
+        }
+        for kind in [Use::Join, Use::Join, Use::Subscribe, Use::Subscribe] {
+            self.add(kind);
+        }
     }
 
     /// Begins some plans with history in many files, which is older than `cluster.erase_within` when later steps read and erase it.

@@ -9,9 +9,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::backups::{self, Backups};
 use super::{
-    ceiling, clean_start, clocks, connections, costs, deletions, fleet, greed, hoarder, logouts,
-    membership_files, operator, ordered_queue, outcast, partial_partition, permissions, rebalance,
-    refill, refusals, retained_answers, rollback, slips, slowness,
+    ceiling, clean_start, clocks, connections, costs, deletions, fleet, greed, healing, hoarder,
+    logouts, membership_files, operator, ordered_queue, outcast, partial_partition, permissions,
+    rebalance, refill, refusals, retained_answers, rollback, slips, slowness,
 };
 use crate::hooks::ARMED;
 use crate::machine::Machine;
@@ -54,6 +54,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::ShortenLog { .. }
         | Fault::ObservedSlow(_)
         | Fault::Outcast { .. }
+        | Fault::Healing(_)
         | Fault::Hoard
         | Fault::Costs
         | Fault::LoseNewNode(_)
@@ -259,6 +260,8 @@ pub(super) async fn apply(
             machines.iter().for_each(|it| it.is_in_use.set(true));
             sleep(time).await;
         }
+        Fault::SetFactor(factor) => healing::factor::set(world, factor).await,
+        Fault::Healing(ref stages) => Box::pin(healing::observe(world, stages)).await?,
         Fault::RemoveNode(node) => operator::remove(world, node).await,
         Fault::LoseNewNode(ms) => operator::lose_new_node(world, Duration::from_millis(ms)).await,
         Fault::ReplaceNode(node) => operator::replace(world, node, time).await,
@@ -273,9 +276,17 @@ pub(super) async fn apply(
             sources,
             doubles_partitions,
             is_state_only,
+            factor,
         } => {
             world.all_ready().await?;
-            operator::restore(world, sources, (doubles_partitions, is_state_only), backup).await?;
+            operator::restore(
+                world,
+                sources,
+                (doubles_partitions, is_state_only),
+                factor,
+                backup,
+            )
+            .await?;
         }
     }
     Ok(())
@@ -315,21 +326,30 @@ pub(super) async fn await_death(machines: &[Machine]) -> Option<&Machine> {
     timeout(DEATH_WITHIN, dying).await.ok()
 }
 
-/// Unlike a crash, this closes no connection: peers learn of it when the machine is back.
 pub(super) async fn lose_power(world: &World, node: usize, in_sync: u32, time: Duration) {
     let machine = &world.machines[node];
     if in_sync > 0 {
         machine.disk.kill_in_sync(Some(in_sync));
         await_death(std::slice::from_ref(machine)).await;
     }
-    let names = world.machines.iter().map(|it| it.name.as_str());
-    let peers = names.filter(|it| *it != machine.name).chain([CLIENTS]);
-    peers
-        .clone()
-        .for_each(|peer| world.links.cut(&machine.name, peer));
+    cut_power(world, machine);
+    machine.keep_down(time).await;
+    restore_power(world, machine);
+}
+
+/// Unlike a crash, this closes no connection: peers learn of it when the machine is back.
+pub(super) fn cut_power(world: &World, machine: &Machine) {
+    peers_of(world, machine).for_each(|peer| world.links.cut(&machine.name, peer));
     tell(&machine.name, "loses power");
     machine.kill();
     machine.disk.lose_power().expect("a readable directory");
-    machine.keep_down(time).await;
-    peers.for_each(|peer| world.links.heal(&machine.name, peer));
+}
+
+pub(super) fn restore_power(world: &World, machine: &Machine) {
+    peers_of(world, machine).for_each(|peer| world.links.heal(&machine.name, peer));
+}
+
+fn peers_of<'a>(world: &'a World, machine: &Machine) -> impl Iterator<Item = &'a str> {
+    let names = world.machines.iter().map(|it| it.name.as_str());
+    names.filter(|it| *it != machine.name).chain([CLIENTS])
 }

@@ -13,7 +13,7 @@ use crate::record::{Restore, Span, Violation};
 use crate::story::{count, tell};
 use crate::world::World;
 
-const NODES_MIN: usize = 3;
+pub(super) const NODES_MIN: usize = 3;
 
 pub(super) async fn drain(world: &World, node: usize, time: Duration) {
     // A drain whose outcome is unknown could begin after the request that ends it, so the operator waits for the answer.
@@ -61,6 +61,11 @@ pub(super) async fn lose_new_node(world: &World, after: Duration) {
 }
 
 async fn forget(world: &World, machine: &Machine) {
+    remove_member(world, machine).await;
+    await_redundancy(world).await;
+}
+
+pub(super) async fn remove_member(world: &World, machine: &Machine) {
     machine.is_in_use.set(false);
     // Its request to join may still be on its way.
     sleep(Duration::from_secs(2)).await;
@@ -72,7 +77,6 @@ async fn forget(world: &World, machine: &Machine) {
     count("operator: a node is removed");
     machine.kill();
     machine.disk.wipe().expect("a removable directory");
-    await_redundancy(world).await;
 }
 
 /// Waits until every node is a member and has caught up, and says that the cluster can do without it.
@@ -123,6 +127,7 @@ pub(super) async fn restore(
     world: &World,
     sources: Sources,
     (doubles_partitions, is_state_only): (bool, bool),
+    factor: Option<usize>,
     backup: Option<(Backups, Span)>,
 ) -> Result<(), Violation> {
     tell("operator", "the cluster is lost");
@@ -150,6 +155,7 @@ pub(super) async fn restore(
     let (target, backup) = (first.disk.root.clone(), backup.map(|it| it.0.into_source()));
     let partitions = world.partitions.get() * (1 + u32::from(doubles_partitions));
     world.partitions.set(partitions);
+    factor.iter().for_each(|it| world.factor.restored(*it));
     let restoring = first.run_tool(move || {
         let sources = magpie_restore::Sources {
             directories,
@@ -157,7 +163,11 @@ pub(super) async fn restore(
             erasures: None,
             is_state_only,
         };
-        magpie_restore::Restore::prepare(sources, &target, Some(partitions))?.run(!is_lossy)
+        let mut restore = magpie_restore::Restore::prepare(sources, &target, Some(partitions))?;
+        if let Some(factor) = factor {
+            restore.set_replication_factor(factor as u8);
+        }
+        restore.run(!is_lossy)
     });
     let restored = restoring
         .await

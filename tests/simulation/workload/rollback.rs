@@ -105,7 +105,7 @@ pub(super) async fn of_majority(
     }
     intact.fenced_starts.set(None);
     world.rollbacks.update(|it| it + reports() - reported);
-    operator::restore(world, Sources::AllDirectories, (false, false), None).await
+    operator::restore(world, Sources::AllDirectories, (false, false), None, None).await
 }
 
 /// No node has reported a rollback at any other time, such as after a power loss.

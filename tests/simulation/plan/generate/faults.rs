@@ -3,8 +3,8 @@
 use super::{Generator, Use};
 use crate::hooks::POINTS;
 use crate::plan::{
-    Action, CERTIFICATE_IDS, CHAT, Call, Change, Effect, Fault, Filter, HOLD_BYTES, Leave, Mark,
-    QUEUE_LIMIT, SMALL_LIMITS, Side, Slowness, Sources, Step,
+    Action, CERTIFICATE_IDS, CHAT, Call, Change, Effect, Fault, Filter, HOLD, HOLD_BYTES, Leave,
+    Mark, QUEUE_LIMIT, REBUILD_AFTER, SMALL_LIMITS, Side, Slowness, Sources, Step,
 };
 
 /// Makes a fault of one kind, given a node and another one; `None` skips it this time.
@@ -177,7 +177,7 @@ impl Generator {
         let settings = [
             ("partitions", "1"),
             ("cluster.log_retain", "1s"),
-            ("cluster.message_hold_bytes", &format!("{HOLD_BYTES}B")),
+            (HOLD, &format!("{HOLD_BYTES}B")),
         ];
         self.plan
             .settings
@@ -473,6 +473,8 @@ impl Generator {
                 sources,
                 doubles_partitions: self.one_in(3),
                 is_state_only: sources == Sources::Backup && !self.one_in(3),
+                factor: (self.plan.settings.contains_key(REBUILD_AFTER))
+                    .then(|| self.pick(&[3, 5])),
             }
         })
     }

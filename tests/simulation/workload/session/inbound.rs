@@ -274,7 +274,13 @@ impl ClientSession {
         // The check and the partition refuse a message that they would recognize only if there is no earlier attempt of it. A node that refuses
         // on its own does not know.
         let is_by_node = |it: &str| {
-            let causes = ["clock", "disk is", "no leader", "earlier message"];
+            let causes = [
+                "clock",
+                "disk is",
+                "no leader",
+                "is unavailable",
+                "earlier message",
+            ];
             causes.iter().any(|cause| it.contains(cause))
                 || (ack.reason == ReasonCode::NotAuthorized && it != moderator::REASON)
         };

@@ -152,7 +152,8 @@ pub(crate) async fn use_node(world: &World, node: usize, round: usize) -> anyhow
     Ok(())
 }
 
-async fn promptly<T>(
+/// Fails if the operation takes longer than it would in a healthy cluster.
+pub(crate) async fn promptly<T>(
     world: &World,
     what: &str,
     operation: impl Future<Output = anyhow::Result<T>>,
