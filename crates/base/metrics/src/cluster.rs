@@ -48,6 +48,8 @@ crate::description::declare! {
     PARTITION_READ_FALLBACKS_TOTAL: Counter = "magpie_partition_read_fallbacks_total";
     /// Linearizable reads of a partition that this node has begun, for example for a connect, a chat list or a member list.
     PARTITION_READS_TOTAL: Counter = "magpie_partition_reads_total";
+    /// Partitions that are marked as unavailable, because they have no majority. The requests that need them fail at once.
+    PARTITIONS_UNAVAILABLE: Gauge = "magpie_partitions_unavailable";
     /// Partitions with fewer replicas than the replication factor and the members allow. A replica counts once it has copied its history, and while
     /// its member is down.
     PARTITIONS_UNDER_REPLICATED: Gauge = "magpie_partitions_under_replicated";

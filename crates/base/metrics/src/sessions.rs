@@ -10,6 +10,8 @@ crate::description::declare! {
     OUTBOX_BATCHES: Gauge(group) = "magpie_outbox_batches";
     /// Size of the batches in magpie_outbox_batches; at most cluster.outbox_bytes_max, plus the reserve for light users and one command.
     OUTBOX_BYTES: Gauge(group) = "magpie_outbox_bytes";
+    /// The part of cluster.outbox_bytes_max that magpie_outbox_bytes uses.
+    OUTBOX_USED_RATIO: Gauge(group) = "magpie_outbox_used_ratio";
     /// Positions and packet ids that were not stored with a session because they exceeded a safety limit; should be 0.
     SESSION_ENTRIES_CUT_TOTAL: Counter(group) = "magpie_session_entries_cut_total", copied;
     /// Queued messages dropped because their client connected without permission for them.

@@ -134,6 +134,8 @@ impl TopicMemberships {
             if self.health.is_split_off() {
                 return Err(Error::NotProposed("a seed belongs to another cluster"));
             }
+            // A change is confirmed only when its partition's outbox has reached all of its targets.
+            self.partitions.outages().check_all()?;
             let changing = self.commit_changes(changes);
             let too_late = Error::Unknown("a node or a partition has not confirmed the change yet");
             tokio::time::timeout(within, changing)
@@ -223,6 +225,7 @@ impl TopicMemberships {
                 Done::NotProposed => {
                     Err(Error::NotProposed("the client's partition has no leader"))
                 }
+                Done::Unavailable(partition) => Err(Error::Unavailable(partition)),
                 Done::Unknown => Err(Error::Unknown("the client's partition did not answer")),
             }
         })

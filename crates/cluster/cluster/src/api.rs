@@ -26,6 +26,7 @@ use magpie_delivery::tail::Feeds;
 use magpie_partitions::Partitions;
 use magpie_partitions::interface::message_id::{self, ForeignId};
 use magpie_partitions::interface::status::fatal_switch::FatalSwitch;
+use magpie_partitions::outages::Outages;
 use magpie_partitions::stream::{Records, Stream, answer_with};
 use magpie_rpc::{Identity, NodeTls, Secret};
 use magpie_state::{ClientId, ClusterId, NodeId, PartitionId, Position, Version};
@@ -73,6 +74,8 @@ pub struct Features {
     pub history: History,
     /// The operator's view of sessions.
     pub inspector: Inspector,
+    /// The partitions that have no majority.
+    pub outages: Outages,
     /// The members' load reports.
     pub loads: Loads,
     /// The other members, as this node sees them.

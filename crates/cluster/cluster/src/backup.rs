@@ -143,9 +143,11 @@ impl Backups {
     /// Reserves the reachable nodes for a backup.
     ///
     /// # Errors
-    /// [`BackupError::Busy`], [`BackupError::Disk`].
+    /// [`BackupError::Busy`], [`BackupError::Disk`], [`BackupError::Unavailable`].
     pub fn begin(&self) -> BoxFuture<'_, Result<Backup, BackupError>> {
         Box::pin(async move {
+            let available = self.partitions.outages().check_all();
+            available.map_err(|it| BackupError::Unavailable(it.to_string()))?;
             // The spool file would keep all nodes reserved for as long as the disk takes.
             if self.members.slowness(self.partitions.local.node) == Some(Slowness::Disk) {
                 let why = "this node has a slow or hung disk: take the backup at another node";

@@ -204,6 +204,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         loads: plane.loads.clone(),
         members: plane.members.clone(),
         qos0,
+        outages: partitions.outages().clone(),
         queries: NodeQueries::new(&partitions, &plane),
         queued,
         removal: plane.removal.clone(),

@@ -29,15 +29,19 @@ impl Cluster {
     /// Undoes a drain and a withdrawal, once the node is not set aside and has caught up.
     pub fn rejoin(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let all = Vec::from_iter(self.partitions.all());
             // A lagging tail could offer a message whose erasure this node has missed.
             let catch_up = || async {
-                while self
-                    .subscriptions
-                    .passed(&all, Watch::default())
-                    .await
-                    .contains(&None)
-                {
+                loop {
+                    let marked = self.outages.list();
+                    for partition in &marked {
+                        self.partitions.catch_up_later(*partition);
+                    }
+                    let mut others = Vec::from_iter(self.partitions.all());
+                    others.retain(|it| !marked.contains(it));
+                    let passed = self.subscriptions.passed(&others, Watch::default());
+                    if !passed.await.contains(&None) {
+                        return;
+                    }
                     Backoff::Background.pause().await;
                 }
             };

@@ -57,6 +57,9 @@ impl Follower {
         let Some(incarnations) = self.control.copy_settings() else {
             return;
         };
+        // A takeover that sees an ended incarnation relies on marks that are at least as new.
+        let marks = self.control.state(|state| state.unavailable().clone());
+        self.node.leaders.outages.set_marks(&marks);
         self.members.place_recorded();
         let forget_former =
             |now: &Incarnations| self.members.retain(&now.keys().copied().collect());

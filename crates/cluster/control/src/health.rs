@@ -1,8 +1,10 @@
-//! Decides whether this node may accept clients. Only recently confirmed leaders count.
+//! Decides whether this node may accept clients. Only recently confirmed leaders count, and
+//! a partition that is marked as [unavailable](outages) needs none.
 
 pub(crate) mod drain;
 pub(crate) mod lease;
 mod outage;
+pub(crate) mod outages;
 pub(crate) mod restart_safety;
 mod withdrawal;
 
@@ -224,8 +226,11 @@ impl Health {
                 &mut outage,
                 std::mem::replace(&mut looked, Instant::now()).elapsed(),
             );
-            let has_quorum =
-                |group| self.node.is_confirmed(group) || self.members.is_electing(group);
+            let has_quorum = |group| {
+                self.node.is_confirmed(group)
+                    || self.members.is_electing(group)
+                    || self.node.leaders.outages.contains_group(group)
+            };
             let mut now = readiness(&self.facts(&|| self.members.missing_names(), &has_quorum));
             match &mut now {
                 Readiness::NotReady(why) if why.starts_with(NO_QUORUM) => {

@@ -16,7 +16,7 @@ use tonic::Code;
 use crate::formation::announce::Announcer;
 use crate::formats::Formats;
 use crate::group::ControlGroup;
-use crate::health::Health;
+use crate::health::{Health, outages};
 use crate::members::delays::millis;
 use crate::members::load::{Load, Loads};
 use crate::members::peers::{Answer, SupportedVersions};
@@ -191,6 +191,7 @@ impl Pinger {
             zone: Zones::is_name(&reply.zone).then(|| reply.zone.clone()),
             vitals: reply.vitals.clone().unwrap_or_default(),
             control_applied: reply.control_applied,
+            pending_partitions: reply.pending_partitions.clone(),
             is_caller_set_aside: reply.is_caller_set_aside,
             holes: history_copies::decode(reply.history.iter().flat_map(|it| &it.replicas)),
             former: None,
@@ -240,6 +241,7 @@ impl Pinger {
             zone: self.node.config.zone.clone().unwrap_or_default(),
             vitals: Some(self.members.vitals()),
             control_applied,
+            pending_partitions: outages::pending(&self.checker.partitions),
             is_caller_set_aside: self.control.service_of(caller).set_aside.is_some(),
             padding: PADDING.slice(..request.padding.len().min(PADDING.len())),
             caller_unheard_ms: millis(unheard),

@@ -25,6 +25,7 @@ use crate::formation_service::FormationService;
 use crate::formats::Formats;
 use crate::group::ControlGroup;
 use crate::health::Health;
+use crate::health::outages::OutageKeeper;
 use crate::identity_file::IdentityFile;
 use crate::members::Members;
 use crate::members::load::Loads;
@@ -230,6 +231,12 @@ impl ControlPlane {
     fn spawn_health_tasks(&self) {
         spawn(self.health.clone().watch_readiness());
         spawn(self.health.clone().renew_lease());
+        let outages = OutageKeeper {
+            partitions: self.checker.partitions.clone(),
+            control: self.control.clone(),
+            members: self.members.clone(),
+        };
+        self.spawn_until_stop(outages.run());
         let prober = Prober {
             members: self.members.clone(),
             relays: self.relays.clone(),

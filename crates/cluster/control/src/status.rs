@@ -112,6 +112,7 @@ impl ControlPlane {
             secret_refusals: self.members.secret_refusals(),
             margin: self.members.margin(),
             under_replicated: self.under_replicated(&lacking),
+            unavailable: Vec::from_iter(self.node.leaders.outages.list().iter().map(|it| it.0)),
             missing_history: self.by_name(&lacking),
             zones: self.members.zone_status(&zones),
             log: LogStatus::of(&self.disk.log),

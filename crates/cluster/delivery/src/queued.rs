@@ -4,7 +4,8 @@
 //! learn from [`undelivered`]. `retention_rules` and
 //! `session_limit` enforce the limits on age and size; `eviction` deletes messages for a limit and counts the loss.
 //! `loss_flags` flags the sessions before an eviction, and `deliverable` finds out whether dropped messages are a loss at all.
-//! `claims` and `holdings` determine whose messages a partition's size limits take.
+//! `claims` and `holdings` determine whose messages a partition's size limits take. `stuck_log` applies the limit while a
+//! partition does not respond.
 
 mod claims;
 mod deliverable;
@@ -17,6 +18,7 @@ pub mod retention;
 mod retention_rules;
 mod session_limit;
 pub(crate) mod session_size;
+mod stuck_log;
 pub mod sweep;
 pub mod undelivered;
 
@@ -156,6 +158,7 @@ impl Queued {
                 partitions: self.partitions.count(),
                 awaits_reports: false,
                 sessionless: None,
+                ignored: &[],
             };
             let topics = index.heaviest_topics(None, LISTED_TOPICS_MAX).await.ok()?;
             let holdings = Holdings::measure(partition, &group, &index, &query, &topics).await?;

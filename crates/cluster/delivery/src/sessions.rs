@@ -123,12 +123,7 @@ impl Sessions {
         &'a self,
         retry: &'a crate::Retry,
     ) -> BoxFuture<'a, Result<Option<Position>, Error>> {
-        let indexes = self.partitions.read_indexes(retry.partition);
-        Box::pin(first_attempt::find(
-            self.partitions.reading(),
-            indexes,
-            retry,
-        ))
+        Box::pin(first_attempt::find(&self.partitions, retry))
     }
 
     /// Makes a connection the client's only one, cluster-wide. When this returns, any previous connection is closed or fenced, and the
@@ -222,7 +217,7 @@ impl Sessions {
     }
 
     /// Returns when every [`detach`](Self::detach) so far is committed, so that a stopping node leaves its clients' sessions intact,
-    /// including their Packet Identifiers. There is no timeout.
+    /// including their Packet Identifiers. There is no timeout, but unavailable partitions are skipped.
     pub fn detached(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.takeover.detached())
     }
@@ -245,7 +240,9 @@ impl Sessions {
             for (at, part) in parts.into_iter().enumerate() {
                 match self.commit_part(client, part).await {
                     Ok(true) => {}
-                    Err(Error::NotProposed(_)) if at > 0 => return Err(partly),
+                    Err(Error::NotProposed(_) | Error::Unavailable(_)) if at > 0 => {
+                        return Err(partly);
+                    }
                     Err(Error::Full(_)) if is_split => return Err(partly),
                     other => return other,
                 }
@@ -351,6 +348,7 @@ impl Sessions {
             for done in futures::future::join_all(released).await {
                 match done? {
                     Done::Taken { .. } => {}
+                    Done::Unavailable(partition) => return Err(Error::Unavailable(partition)),
                     Done::NotProposed if outcome.is_ok() && partition.is_some() => {
                         outcome = Err(Error::NotProposed("the partition has no leader"));
                     }

@@ -69,6 +69,7 @@ impl Shares {
     ///
     /// # Errors
     /// [`Error::NotProposed`], [`Error::Full`] or [`Error::Stopping`]. The join may still have been committed, so the caller must leave the group.
+    /// After [`Error::Unavailable`], all available partitions have committed it.
     pub fn join<'a>(
         &'a self,
         filter: &'a TopicFilter,
@@ -88,9 +89,11 @@ impl Shares {
             let partitions = self.partitions.of_filter(filter).into_iter();
             let joined =
                 partitions.map(|partition| self.partitions.stream(partition).commit(&record));
+            let mut outcome = Ok(());
             for done in futures::future::join_all(joined).await {
                 match done? {
                     Done::Taken { committed, .. } => committed.check_memory()?,
+                    Done::Unavailable(partition) => outcome = Err(Error::Unavailable(partition)),
                     Done::NotProposed | Done::Unknown => {
                         return Err(Error::NotProposed(
                             "a partition has no leader with a quorum",
@@ -98,7 +101,7 @@ impl Shares {
                     }
                 }
             }
-            Ok(())
+            outcome
         })
     }
 

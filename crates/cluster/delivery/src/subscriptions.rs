@@ -106,7 +106,7 @@ impl Subscriptions {
     /// Waits until the filters of `watch` are in effect, and this node's tails have passed everything that was committed in `partitions`
     /// before the call. Returns an index per partition; every later commit has a higher one.
     ///
-    /// The index is `None` if the leader does not answer, or its log does not reach this node, within four fifths of the publish deadline.
+    /// The index is `None` if the partition is unavailable, or if the leader does not answer, or its log does not reach this node, within four fifths of the publish deadline.
     /// So a node without quorum acknowledges no SUBSCRIBE.
     pub fn passed<'a>(
         &'a self,
@@ -130,8 +130,9 @@ impl Subscriptions {
                 };
                 // The session gives up at the publish deadline, so the refusal has to come earlier.
                 let within = self.partitions.config.publish_deadline * 4 / 5;
-                let passed = tokio::time::timeout(within, passing).await;
-                passed.ok().flatten()
+                let passing = std::pin::pin!(passing);
+                let passing = self.partitions.outages().during(*partition, passing);
+                tokio::time::timeout(within, passing).await.ok()?.ok()?
             });
             futures::future::join_all(passed).await
         })

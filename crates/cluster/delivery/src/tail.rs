@@ -110,7 +110,18 @@ impl Tail {
     pub async fn next(&mut self) -> Option<Tailed> {
         let stop = self.partitions.stop.clone();
         loop {
-            if let Some(tailed) = self.ready.pop_front() {
+            while let Some(tailed) = self.ready.pop_front() {
+                // New subscriptions begin after the outdated entries. A resumed session reads those
+                // from a replica, which hides the erased messages.
+                if let Tailed::Batch(batch) = &tailed
+                    && self
+                        .partitions
+                        .outages()
+                        .is_outdated(self.partition, batch.index)
+                        .await
+                {
+                    continue;
+                }
                 return Some(tailed);
             }
             if let Some(position) = self.position {

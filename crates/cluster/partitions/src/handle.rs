@@ -8,6 +8,7 @@ use magpie_codec::{TopicFilter, TopicName};
 use magpie_raft::{ClusterFormat, ReadRounds, Registry};
 use magpie_rpc::Channels;
 use magpie_state::{ClientId, NodeIncarnation, PartitionId, partition_of, partitions_of};
+use magpie_task::Backoff;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -15,7 +16,8 @@ use crate::bulk::BulkTurn;
 use crate::groups::Groups;
 use crate::interface::status::fatal_switch::FatalSwitch;
 use crate::leaders::Leaders;
-use crate::query::{Batches, LargeReads, Query, QueryContext, ReadContext, RetryPause};
+use crate::outages::Outages;
+use crate::query::{Batches, LargeReads, Query, QueryContext, ReadContext, here_or_leader};
 use crate::read_index::{self, ReadIndexes};
 use crate::replica_task::Partition;
 use crate::stream::Stream;
@@ -71,9 +73,12 @@ impl Partitions {
     ) -> Self {
         let registry = Registry::default();
         let rounds = ReadRounds::new(registry.clone(), channels.clone(), config.election_timeout);
+        let stop = CancellationToken::new();
+        let mut leaders = Leaders::new(&config);
+        leaders.outages = Outages::new(stop.clone());
         Self {
             local,
-            leaders: Leaders::new(&config),
+            leaders,
             config,
             groups: Groups::new(clock.clone()),
             hybrid_clock: HybridClock::new(clock.clone()),
@@ -81,7 +86,7 @@ impl Partitions {
             registry: Arc::new(registry),
             channels,
             bulk: Arc::default(),
-            stop: CancellationToken::new(),
+            stop,
             rounds: Arc::new(rounds),
             batches: Batches::default(),
             large: Arc::default(),
@@ -148,6 +153,38 @@ impl Partitions {
         &self.formed().read_indexes[usize::from(partition.0)]
     }
 
+    /// The partitions that are unavailable.
+    pub const fn outages(&self) -> &Outages {
+        &self.leaders.outages
+    }
+
+    /// Keeps a partition unavailable on this node until it has caught up, even if the mark is lifted
+    /// earlier. A node that has missed erasures needs that before it reads or delivers messages.
+    pub fn catch_up_later(&self, partition: PartitionId) {
+        if !self.outages().begin_lag(partition) {
+            return;
+        }
+        magpie_failpoint::case!("a node rejoins without a partition");
+        let this = self.clone();
+        magpie_task::spawn(self.stop.clone().run_until_cancelled_owned(async move {
+            let attempt = || async {
+                let index = this.read_indexes(partition).ask_despite_outage().await?;
+                // A replica that is not current serves no reads.
+                if let Some(replica) = this.groups.current(partition) {
+                    replica.wait_applied(index).await.ok()?;
+                }
+                Some(index)
+            };
+            loop {
+                // An older index could precede an erasure during another withdrawal.
+                if let Ok(Some(index)) = timeout(this.config.down_after, attempt()).await {
+                    return this.outages().end_lag(partition, index);
+                }
+                Backoff::Background.pause().await;
+            }
+        }));
+    }
+
     /// The context for a single query.
     pub fn asking(&self) -> QueryContext<'_> {
         QueryContext {
@@ -179,32 +216,24 @@ impl Partitions {
     /// An index of the partition's log that covers everything committed before this call.
     pub async fn read_index(&self, partition: PartitionId) -> Result<u64, Error> {
         let index = self.read_indexes(partition).ask().await;
-        index.ok_or(Error::NotProposed(
-            "a partition has no leader with a quorum",
-        ))
+        let why = "a partition has no leader with a quorum";
+        index.ok_or_else(|| self.outages().explain(partition, why))
     }
 
     /// Repeats a query until the partition's leader answers, or the publish deadline has passed.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] with the text `too_late`; [`Error::Unavailable`]; [`Error::Stopping`].
     pub async fn ask_leader<O, Q: Query<O> + Clone>(
         &self,
         partition: PartitionId,
         request: Q,
-    ) -> Option<Q::Answer> {
-        let within = self.config.publish_deadline;
-        let asking = async {
-            let mut again = RetryPause::new(&self.leaders);
-            loop {
-                match self
-                    .asking()
-                    .leader(partition, request.clone(), within)
-                    .await
-                {
-                    Some(reply) => return reply,
-                    None => again.pause().await,
-                }
-            }
-        };
-        timeout(within, asking).await.ok()
+        too_late: &'static str,
+    ) -> Result<Q::Answer, Error> {
+        let (context, asking) = (self.reading(), self.asking());
+        let leader = || asking.leader(partition, request.clone(), context.deadline);
+        let too_late = Error::NotProposed(too_late);
+        here_or_leader(context, partition, || async { None }, leader, too_late).await
     }
 
     /// A read index that covers every change acknowledged before this call; 0 if no leader responds in time.

@@ -10,8 +10,10 @@ use magpie_raft::GroupId;
 use magpie_state::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::Config;
+use crate::outages::Outages;
 
 /// A group counts as leaderless when no leader has been confirmed for this long, or longer with slow heartbeats or links.
 pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(3);
@@ -23,6 +25,8 @@ pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(3);
 pub struct Leaders {
     known: Arc<watch::Sender<HashMap<GroupId, Led>>>,
     silent_after: Duration,
+    /// The partitions that have been without a leader for so long that requests fail at once.
+    pub outages: Outages,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -45,6 +49,7 @@ impl Leaders {
         Self {
             known: Arc::default(),
             silent_after: config.for_call(SILENT_AFTER).max(config.heartbeat * 5),
+            outages: Outages::new(CancellationToken::new()),
         }
     }
 

@@ -21,6 +21,7 @@ pub mod index;
 pub mod interface;
 pub mod leader_gauges;
 pub mod leaders;
+pub mod outages;
 pub mod query;
 pub mod read_index;
 pub mod replica_task;

@@ -6,6 +6,7 @@
 mod batch;
 mod large;
 
+use std::pin::pin;
 use std::time::Duration;
 
 use magpie_codec::TopicFilter;
@@ -141,8 +142,19 @@ impl QueryContext<'_> {
         tokio::time::timeout(within, call).await.ok()?
     }
 
-    /// Queries the leader of a partition once. Returns `None` if no leader is known, the leader changes, or the query fails or times out.
+    /// Queries the leader of a partition once. Returns `None` if the partition is unavailable, no leader is known, the leader changes, or the
+    /// query fails or times out.
     pub async fn leader<O, Q: Query<O>>(
+        &self,
+        partition: PartitionId,
+        question: Q,
+        within: Duration,
+    ) -> Option<Q::Answer> {
+        let asking = pin!(self.leader_despite_outage(partition, question, within));
+        self.leaders.outages.during(partition, asking).await.ok()?
+    }
+
+    pub(crate) async fn leader_despite_outage<O, Q: Query<O>>(
         &self,
         partition: PartitionId,
         question: Q,
@@ -185,9 +197,11 @@ impl QueryContext<'_> {
 /// Each round begins `here` again, because a replica may have appeared or caught up meanwhile.
 ///
 /// # Errors
-/// `too_late` when the deadline has passed; [`Error::Stopping`].
+/// `too_late` when the deadline has passed; [`Error::Stopping`]. [`Error::Unavailable`] even with a
+/// local replica, which may lack an erasure that the lost majority has committed.
 pub async fn here_or_leader<T, Here, Leader>(
     context: ReadContext<'_>,
+    partition: PartitionId,
     here: impl Fn() -> Here,
     leader: impl Fn() -> Leader,
     too_late: Error,
@@ -208,9 +222,11 @@ where
             again.pause().await;
         }
     };
+    let asking = pin!(asking);
+    let asking = context.asking.leaders.outages.during(partition, asking);
     tokio::select! {
         () = context.stop.cancelled() => Err(Error::Stopping),
-        answer = tokio::time::timeout(context.deadline, asking) => answer.map_err(|_| too_late),
+        answer = tokio::time::timeout(context.deadline, asking) => answer.map_err(|_| too_late)?,
     }
 }
 

@@ -4,10 +4,11 @@
 //! requests into a query to the leader, which confirms itself with heartbeats. The caller then
 //! waits for a replica to apply the index.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magpie_raft::{GroupId, ReadRounds};
+use magpie_raft::ReadRounds;
 use magpie_state::PartitionId;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
@@ -24,7 +25,7 @@ const WAITING_MAX: usize = 4096;
 /// Requests read indexes of one partition. Cheap to clone.
 #[derive(Clone)]
 pub struct ReadIndexes {
-    group: GroupId,
+    partition: PartitionId,
     leaders: Leaders,
     rounds: Arc<ReadRounds>,
     questions: mpsc::Sender<oneshot::Sender<u64>>,
@@ -36,7 +37,7 @@ impl ReadIndexes {
     pub(crate) fn start(partition: PartitionId, partitions: Partitions) -> Self {
         let (questions, asked) = mpsc::channel(WAITING_MAX);
         let indexes = Self {
-            group: group_of(partition),
+            partition,
             leaders: partitions.leaders.clone(),
             rounds: Arc::clone(&partitions.rounds),
             questions,
@@ -50,8 +51,16 @@ impl ReadIndexes {
         indexes
     }
 
-    /// Returns an index that covers everything committed before this call, or `None` if no leader with a quorum responded in time.
+    /// Returns an index that covers everything committed before this call, or `None` if the partition is unavailable, or no leader
+    /// with a quorum responded in time.
     pub async fn ask(&self) -> Option<u64> {
+        let asking = pin!(self.ask_despite_outage());
+        let outages = &self.leaders.outages;
+        outages.during(self.partition, asking).await.ok()?
+    }
+
+    /// Lets this node catch up with a partition before its mark is lifted.
+    pub(crate) async fn ask_despite_outage(&self) -> Option<u64> {
         magpie_metrics::PARTITION_READS_TOTAL.increment(1);
         let asking = async {
             // Boxed, because many futures contain this one.
@@ -67,9 +76,10 @@ impl ReadIndexes {
     }
 
     async fn by_round(&self) -> Option<u64> {
-        let leader = self.leaders.leader(self.group)?;
-        let round = self.rounds.index(self.group, leader);
-        self.leaders.while_led_by(self.group, leader, round).await?
+        let group = group_of(self.partition);
+        let leader = self.leaders.leader(group)?;
+        let round = self.rounds.index(group, leader);
+        self.leaders.while_led_by(group, leader, round).await?
     }
 }
 
@@ -80,7 +90,7 @@ pub(crate) async fn judge_replicas(partitions: Partitions) {
         let (groups, index) = (groups.clone(), partitions.read_indexes(partition).clone());
         async move {
             // On a timeout this task ends, and `tend` restarts it.
-            let Some(committed) = index.ask().await else {
+            let Some(committed) = index.ask_despite_outage().await else {
                 return;
             };
             if group.wait_applied(committed).await.is_ok() {
@@ -126,7 +136,9 @@ async fn ask_leader(partitions: &Partitions, partition: PartitionId) -> Option<u
         partitions: vec![u32::from(partition.0)],
     };
     let (asking, within) = (partitions.asking(), partitions.config.publish_deadline);
-    let reply = asking.leader(partition, request, within).await?;
+    let reply = asking
+        .leader_despite_outage(partition, request, within)
+        .await?;
     reply.indexes.first().copied().filter(|index| *index > 0)
 }
 

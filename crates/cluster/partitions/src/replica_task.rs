@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use magpie_raft::{Leadership, RaftGroup};
+use magpie_state::PartitionId;
 use magpie_state::partition::{PartitionCommand, PartitionState};
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep};
@@ -69,8 +70,13 @@ pub async fn propose(group: &Partition, command: &PartitionCommand) -> Option<u6
 
 /// Resolves when the batches that are in a replica's outbox now have reached their targets.
 pub async fn outbox_drained(group: &Partition) {
+    outbox_drained_to(group, |_| true).await;
+}
+
+/// As [`outbox_drained`], for the targets that are awaited.
+pub async fn outbox_drained_to(group: &Partition, is_awaited: impl Fn(PartitionId) -> bool) {
     for (target, seq) in group.with_state(|state| state.outbox().ends()) {
-        while group.with_state(|state| state.outbox().contains(target, seq)) {
+        while is_awaited(target) && group.with_state(|it| it.outbox().contains(target, seq)) {
             magpie_task::Backoff::Prompt.pause().await;
         }
     }

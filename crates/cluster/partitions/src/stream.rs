@@ -4,6 +4,8 @@
 //! change or a lost response causes neither duplicates nor reordering. `sender` sends the batches to the current leader, where
 //! `cluster/services/partitions.rs` receives them and `append` proposes them. The stream reports outcomes; the broker decides what to
 //! acknowledge.
+//!
+//! While the partition is [unavailable](crate::outages), submissions fail at once. The batches that were already built are still sent.
 
 mod append;
 mod batch;
@@ -22,6 +24,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 use crate::interface::status::fatal_switch::FatalSwitch;
+use crate::outages::Outages;
 use crate::{Committed, Error, Exception, Partitions, Submitted};
 use held::Held;
 use overdue::Overdue;
@@ -68,6 +71,8 @@ pub enum Done {
     },
     /// Certainly never proposed.
     NotProposed,
+    /// Never proposed, because this partition is unavailable.
+    Unavailable(PartitionId),
     /// May or may not have been committed.
     Unknown,
 }
@@ -76,11 +81,12 @@ impl Done {
     /// The results of the records, for a caller that does not retry.
     ///
     /// # Errors
-    /// `NotProposed` with the text `no_leader`, or `Unknown` with `no_answer`.
+    /// `NotProposed` with the text `no_leader`, `Unknown` with `no_answer`, or `Unavailable`.
     pub fn or(self, no_leader: &'static str, no_answer: &'static str) -> Result<Committed, Error> {
         match self {
             Self::Taken { committed, .. } => Ok(committed),
             Self::NotProposed => Err(Error::NotProposed(no_leader)),
+            Self::Unavailable(partition) => Err(Error::Unavailable(partition)),
             Self::Unknown => Err(Error::Unknown(no_answer)),
         }
     }
@@ -103,6 +109,8 @@ pub struct Records {
 struct Item {
     records: Records,
     queued: Instant,
+    /// Whether it has no deadline, and stays in the stream during an outage.
+    outlasts_outage: bool,
     done: OnDone,
     _bytes: OwnedSemaphorePermit,
 }
@@ -110,6 +118,8 @@ struct Item {
 /// The handle for writing to one partition. Cheap to clone.
 #[derive(Clone)]
 pub struct Stream {
+    partition: PartitionId,
+    outages: Outages,
     queue: mpsc::Sender<Item>,
     bytes: Arc<Semaphore>,
     bytes_max: usize,
@@ -150,6 +160,7 @@ impl Stream {
         let (progress, batches) = watch::channel(Batches::default());
         let config = &partitions.config;
         let bytes_max = config.buffer_bytes(config.queue_bytes, config.partitions);
+        let outages = partitions.outages().clone();
         let sender = sender::Sender::new(
             partition,
             partitions,
@@ -161,6 +172,8 @@ impl Stream {
         let refusals = Arc::clone(&sender.refusals);
         magpie_task::spawn(sender.run());
         Self {
+            partition,
+            outages,
             queue,
             bytes: Arc::new(Semaphore::new(bytes_max)),
             bytes_max,
@@ -172,10 +185,20 @@ impl Stream {
         }
     }
 
-    /// Resolves when the batches that are in flight now have been answered, or the stream has ended.
+    /// Resolves when the batches that are in flight now have been answered, the stream has ended, or its partition is unavailable.
     pub fn in_flight(&self) -> impl Future<Output = ()> + use<> {
         let (mut batches, built) = (self.batches.clone(), self.batches.borrow().built);
-        async move { drop(batches.wait_for(|it| it.answered >= built).await) }
+        let (outages, partition) = (self.outages.clone(), self.partition);
+        async move {
+            let answered = async { drop(batches.wait_for(|it| it.answered >= built).await) };
+            let _ = outages.during(partition, answered).await;
+        }
+    }
+
+    /// Whether a batch has been built that the partition has not answered.
+    pub fn has_unanswered(&self) -> bool {
+        let batches = self.batches.borrow();
+        batches.answered < batches.built
     }
 
     /// Holds back the messages of `client`, in order, until [`release`](Self::release) reports the outbox batch `until` as committed.
@@ -220,14 +243,26 @@ impl Stream {
         self.refusals.paused_until(client)
     }
 
-    /// Whether a submission of `client` ended as [`Done::Unknown`] and may still commit.
+    /// Whether a submission of `client` ended as [`Done::Unknown`] and may still commit after a later write of any node.
     pub fn is_overdue(&self, client: &ClientId) -> bool {
-        self.overdue.has(client)
+        if !self.overdue.has(client) {
+            return false;
+        }
+        let is_skipped = self.outages.may_skip(self.partition);
+        magpie_failpoint::case!("a takeover skips an overdue batch", is_skipped);
+        !is_skipped
     }
 
     /// Resolves when no submission of `client` [is overdue](Self::is_overdue).
     pub async fn settled(&self, client: &ClientId) -> Result<(), Stopping> {
-        self.overdue.settled(client).await
+        tokio::select! {
+            biased;
+            settled = self.overdue.settled(client) => settled,
+            () = self.outages.until_skippable(self.partition) => {
+                magpie_failpoint::case!("a detach skips an overdue batch");
+                Ok(())
+            }
+        }
     }
 
     /// Queues encoded records after everything queued before; waits while too many bytes are queued or in flight. If the future is dropped
@@ -252,22 +287,52 @@ impl Stream {
             done(Done::NotProposed);
             return Ok(());
         }
-        let weight = (bytes + SUBMISSION_OVERHEAD_BYTES).min(self.bytes_max);
-        let weight = u32::try_from(weight).unwrap_or(u32::MAX);
-        let permit = Arc::clone(&self.bytes)
-            .acquire_many_owned(weight)
+        let Ok(permit) = self
+            .outages
+            .during(self.partition, self.reserve(bytes))
             .await
-            .map_err(|_| Stopping)?;
+        else {
+            // A caller that retries must learn that the node is stopping.
+            if self.queue.is_closed() {
+                return Err(Stopping);
+            }
+            magpie_failpoint::case!("a submission meets a mark");
+            done(Done::Unavailable(self.partition));
+            return Ok(());
+        };
         let item = Item {
             records,
             queued: Instant::now(),
+            outlasts_outage: false,
             done,
-            _bytes: permit,
+            _bytes: permit?,
         };
         match self.held.pass(item) {
             Some(item) => self.queue.send(item).await.map_err(|_| Stopping),
             None => Ok(()),
         }
+    }
+
+    /// Queues small control records for an unavailable partition. They commit when it returns, before
+    /// everything that this node submits later. Waits while the stream is full.
+    pub async fn submit_for_later(&self, records: &[Record]) -> Result<(), Stopping> {
+        let records = Records::new(EncodedRecords::of(records), None);
+        let permit = self.reserve(records.encoded.size()).await?;
+        let item = Item {
+            records,
+            queued: Instant::now(),
+            outlasts_outage: true,
+            done: Box::new(|_| ()),
+            _bytes: permit,
+        };
+        self.queue.send(item).await.map_err(|_| Stopping)
+    }
+
+    async fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Stopping> {
+        let weight = (bytes + SUBMISSION_OVERHEAD_BYTES).min(self.bytes_max);
+        let weight = u32::try_from(weight).unwrap_or(u32::MAX);
+        let permit = Arc::clone(&self.bytes).acquire_many_owned(weight).await;
+        permit.map_err(|_| Stopping)
     }
 
     /// [Submits](Self::submit) control records, and waits for the outcome.
@@ -331,6 +396,7 @@ pub fn answer_with(done: Box<dyn FnOnce(Submitted) + Send>) -> OnDone {
                 Submitted::Committed(committed)
             }
             Done::NotProposed => Submitted::NotProposed,
+            Done::Unavailable(_) => Submitted::Unavailable,
             Done::Unknown => Submitted::Unknown,
         });
     })

@@ -44,6 +44,8 @@ struct Lane {
     /// Every message up to here was handed to the connection, or does not match the session.
     handed: Position,
     source: Source,
+    /// Whether it must not read, because its partition is unavailable.
+    is_parked: bool,
     /// The handed-over messages above the floor, in ascending order. `true` marks one that is done, but that the floor has not reached yet.
     pending: VecDeque<(Position, bool)>,
 }
@@ -139,16 +141,34 @@ impl Lanes {
     }
 
     /// Ends resuming: the tails know all subscriptions, and offer every message above `after`. Each lane becomes live once it has read up to there. A
-    /// lane that no subscription matches receives nothing more.
-    pub(crate) fn activate(&mut self, after: &[(PartitionId, Position)]) {
+    /// lane that no subscription matches receives nothing more. The lanes of the partitions `except` continue to resume.
+    pub(crate) fn activate(&mut self, after: &[(PartitionId, Position)], except: &[PartitionId]) {
         for lane in &mut self.lanes {
-            if let Source::Resuming { missed, .. } = lane.source {
+            if let Source::Resuming { missed, .. } = lane.source
+                && !except.contains(&lane.partition)
+            {
                 // The tail may already have offered messages beyond `after`.
                 let missed = missed.max(position_in(after, lane.partition));
                 lane.source = Source::Behind { missed };
                 lane.settle();
             }
         }
+    }
+
+    /// Keeps a lane from reading, and so from delaying the others, until [`unpark`](Self::unpark).
+    pub(crate) fn park(&mut self, partition: PartitionId) {
+        if let Some(lane) = self.lane_mut(partition) {
+            lane.is_parked = true;
+        }
+    }
+
+    /// Returns whether any lane was parked.
+    pub(crate) fn unpark(&mut self) -> bool {
+        let parked = self
+            .lanes
+            .iter_mut()
+            .map(|it| std::mem::take(&mut it.is_parked));
+        parked.fold(false, |any, it| any | it)
     }
 
     /// Decides on a QoS 1 or 2 message that the tail offers. `has_space` says whether the queue can take it.
@@ -386,6 +406,7 @@ impl Lane {
             partition,
             handed,
             source: Source::Live,
+            is_parked: false,
             pending: VecDeque::new(),
         }
     }
@@ -398,6 +419,7 @@ impl Lane {
                 missed: Position::START,
                 is_read: false,
             },
+            is_parked: false,
             pending: VecDeque::new(),
         }
     }
@@ -426,7 +448,7 @@ impl Lane {
     }
 
     fn must_read(&self, ahead_max: usize) -> bool {
-        if self.is_blocked(ahead_max) {
+        if self.is_parked || self.is_blocked(ahead_max) {
             return false;
         }
         match self.source {

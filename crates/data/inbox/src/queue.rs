@@ -196,10 +196,34 @@ impl Queue {
 
     /// Lets the lanes of a restored session become live. The tails now know all its subscriptions, and offer every message above `after`.
     pub fn activate(&mut self, after: &[(PartitionId, Position)]) {
+        self.activate_except(after, &[]);
+    }
+
+    /// As [`activate`](Self::activate). The lanes of the `unavailable` partitions keep their cursors, and need another call.
+    pub fn activate_except(
+        &mut self,
+        after: &[(PartitionId, Position)],
+        unavailable: &[PartitionId],
+    ) {
         if let Some(lanes) = &mut self.lanes {
-            lanes.activate(after);
+            lanes.activate(after, unavailable);
             self.has_deferred |= lanes.must_read();
         }
+    }
+
+    /// Stops reading the log of an unavailable partition, until [`unpark`](Self::unpark).
+    pub fn park(&mut self, partition: PartitionId) {
+        if let Some(lanes) = &mut self.lanes {
+            lanes.park(partition);
+        }
+    }
+
+    /// Lets all lanes read again.
+    pub fn unpark(&mut self) -> Offered {
+        if self.lanes.as_mut().is_some_and(|it| it.unpark()) {
+            return self.defer();
+        }
+        Offered::Ignored
     }
 
     /// Whether no message up to `ends` remains to be read from the logs. The tails must have passed these positions.

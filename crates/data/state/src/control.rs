@@ -4,6 +4,7 @@ mod budgets;
 mod command;
 mod last_backup;
 mod member;
+mod outages;
 mod placement;
 mod raise;
 mod restore;
@@ -24,6 +25,7 @@ use magpie_router::{Limits, NODES_MAX, RouteTable};
 pub use budgets::{Division, MemoryOffer};
 pub use command::{ControlAnswer, ControlCommand, Requirement, RouteChange};
 pub use member::{Member, MemberState, Settings};
+pub use outages::OutageMark;
 pub use placement::{Moves, plan};
 pub use raise::Raise;
 pub use service::{Service, Slowness};
@@ -69,6 +71,7 @@ pub struct ControlState {
     placement: BTreeMap<PartitionId, Vec<NodeId>>,
     /// The initial replicas of each partition that is not known to have had a leader. Only they may bootstrap its Raft group.
     founders: BTreeMap<PartitionId, Vec<NodeId>>,
+    unavailable: BTreeMap<PartitionId, OutageMark>,
     routes: RouteTable<NodeId>,
     /// The estimated memory of `routes`.
     route_bytes: u64,
@@ -99,6 +102,7 @@ impl Default for ControlState {
             services: BTreeMap::new(),
             placement: BTreeMap::new(),
             founders: BTreeMap::new(),
+            unavailable: BTreeMap::new(),
             routes: RouteTable::with_limits(ROUTE_LIMITS),
             route_bytes: 0,
             access: Tables::default(),
@@ -250,7 +254,7 @@ impl StateMachine for ControlState {
     type Answer = ControlAnswer;
     type LogExcerpt = ();
 
-    fn apply(&mut self, _index: u64, command: &Bytes) -> ControlAnswer {
+    fn apply(&mut self, index: u64, command: &Bytes) -> ControlAnswer {
         match ControlCommand::decode(command) {
             Ok(ControlCommand::Form {
                 cluster,
@@ -288,6 +292,12 @@ impl StateMachine for ControlState {
                 replicas,
             }) => self.set_replicas(partition, replicas),
             Ok(ControlCommand::MarkFounded { partitions }) => self.mark_founded(&partitions),
+            Ok(ControlCommand::MarkUnavailable { partitions }) => {
+                self.mark_unavailable(index, &partitions)
+            }
+            Ok(ControlCommand::LiftUnavailable { marks, confirmed }) => {
+                self.lift_unavailable(index, &marks, &confirmed)
+            }
             Ok(ControlCommand::Routes {
                 node,
                 incarnation,

@@ -3,6 +3,7 @@
 //! This module dispatches each input by state, and decides which packet ends the connection. It knows no socket, clock, cluster or other connection.
 //! A message passes through twice: inbound from the decoder to `established/publish.rs`, and outbound from the inbox to `established/deliver.rs`.
 
+mod explain;
 mod extensions;
 pub(crate) mod footprint;
 mod unread;
@@ -258,6 +259,9 @@ impl Connection {
 
     /// Handles the node's answer to the output that carried `ticket`. Late and duplicate answers are ignored.
     pub fn handle_answer(&mut self, ticket: Ticket, answer: Answer, now: Instant) {
+        if let Answer::Explained(explained) = answer {
+            return self.handle_explained(ticket, *explained, now);
+        }
         let result = match &mut self.state {
             State::Established(established) => {
                 established.handle_answer(ticket, answer, now, &mut self.outputs)

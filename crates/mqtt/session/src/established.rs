@@ -235,6 +235,9 @@ impl Established {
                 };
                 self.handle_published(ticket.number, Ok(accepted), outputs)
             }
+            (Subject::Publish, Answer::PublishUnavailable(why)) => {
+                self.handle_unavailable(ticket.number, why, outputs)
+            }
             (Subject::Publish, Answer::PublishUnknown)
                 if self.publishes.question(ticket.number).is_some() =>
             {

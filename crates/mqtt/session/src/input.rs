@@ -34,6 +34,11 @@ pub enum Answer {
     PublishDenied(ReasonCode, magpie_codec::Text),
     /// The same, but a retry may succeed.
     PublishFailed(ReasonCode, &'static str),
+    /// Answers `Publish`: this attempt is refused, with this Reason String, but the node cannot tell whether an earlier one is stored. So the retry of a
+    /// QoS 2 message closes the connection: after a refusal, its client could publish the message a second time.
+    PublishUnavailable(magpie_codec::Text),
+    /// Another answer, with the Reason String for the CONNACK, SUBACK, UNSUBACK or DISCONNECT in which it reports a failure.
+    Explained(Box<(Self, magpie_codec::Text)>),
     /// Answers `Publish`: the message is stored at this position, which identifies it in the cluster. A client that requested ids receives its id.
     PublishedAt {
         /// The number of the partition.

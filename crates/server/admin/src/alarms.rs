@@ -21,6 +21,7 @@ mod kind;
 mod limits;
 mod memory;
 mod nodes;
+mod outages;
 mod resources;
 mod settings;
 mod sinks;
@@ -147,6 +148,7 @@ pub(crate) fn of_node(
     alarms.extend(nodes::of_relays(status));
     alarms.extend(nodes::of_broken_links(status));
     alarms.extend(limits::of_limits(&status.groups));
+    alarms.extend(outages::of_outboxes(&status.groups));
     alarms.extend(ceiling::of_ceilings(status));
     let mut raise = |kind, severity, text: &str| {
         alarms.push(Alarm::about_node(&status.node_name, kind, severity, text));
@@ -306,7 +308,7 @@ pub(crate) fn of_api_key(key: &ApiKey, now_ms: u64) -> Option<Alarm> {
 /// The alarms that every node raises with the same text.
 fn of_cluster(status: &Status) -> Vec<Alarm> {
     let is_led = |group: &GroupStatus| group.has_quorum && group.leader.is_some();
-    let down = match status.groups.iter().all(is_led) {
+    let down = match status.groups.iter().all(is_led) && status.unavailable.is_empty() {
         true => {
             "is down, and one more failure may stop the cluster: start it again, or remove it if it will never return"
         }
@@ -324,7 +326,18 @@ fn of_cluster(status: &Status) -> Vec<Alarm> {
         let alarm = Alarm::about_node(&member.name, kind, Severity::Critical, text);
         alarms.push(alarm);
     }
-    for group in status.groups.iter().filter(|group| !is_led(group)) {
+    alarms.extend(outages::of_partitions(status));
+    let is_marked = |group: &GroupStatus| {
+        status
+            .unavailable
+            .iter()
+            .any(|it| it.to_string() == group.group)
+    };
+    for group in status
+        .groups
+        .iter()
+        .filter(|it| !is_led(it) && !is_marked(it))
+    {
         let (kind, text) = match group.group.as_str() {
             "control" => (
                 Kind::ControlNoLeader,
@@ -402,6 +415,7 @@ mod tests {
             secret_refusals: SecretRefusals::default(),
             margin: None,
             under_replicated: Vec::new(),
+            unavailable: Vec::new(),
             missing_history: [].into(),
             zones: Vec::new(),
             log: LogStatus {
@@ -710,6 +724,7 @@ mod tests {
                 memberships: 0,
                 outbox_bytes: 0,
                 outbox: 0,
+                outbox_used: 0.0,
                 limits_used: Vec::new(),
                 memory: Default::default(),
             });

@@ -32,6 +32,7 @@ mod registry;
 mod sessions;
 mod subscribe;
 mod task;
+mod unavailable;
 mod watched_filters;
 
 pub use config::{

@@ -22,7 +22,8 @@ use serde::{Deserialize, Serialize};
 
 pub use event::Outcome;
 pub(crate) use event::{
-    AttachResult, MailboxEvent, MembershipUpdate, OutcomeSender, Resumed, Settled, Stored, Watched,
+    AttachRefusal, AttachResult, MailboxEvent, MembershipUpdate, OutcomeSender, Resumed, Settled,
+    Stored, Watched,
 };
 use pending_appends::Succession;
 pub(crate) use pending_appends::{HandoverSender, PendingAppend};

@@ -47,6 +47,7 @@ use crate::delivery::subscribers::TopicMatch;
 use crate::handle::Handle;
 use crate::latency::{Histogram, PublishTimer};
 use crate::mailbox::{Mailbox, MailboxEvent};
+use crate::unavailable;
 use batch::PartitionBatch;
 use check::{Check, Subject};
 pub(crate) use http_api::publish as publish_by_api;
@@ -584,6 +585,7 @@ pub(crate) fn ack_for_submission(
         Submitted::NotProposed => {
             Cause::Unavailable.because("the topic's partition has no leader, or is busy: retry")
         }
+        Submitted::Unavailable => return Some(unavailable::refuse_publish(partition)),
         Submitted::Unknown => return Some(Answer::PublishUnknown),
     };
     Some(refusal.answer())

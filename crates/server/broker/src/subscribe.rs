@@ -505,7 +505,7 @@ impl Subscribing {
                 } else {
                     RetainedRead::default()
                 };
-                Next::Answers(round.into_answers(reasons), retained)
+                Next::Answers(round.into_answers(reasons, context), retained)
             }
             Pending::Unsubscribe {
                 ticket, filters, ..

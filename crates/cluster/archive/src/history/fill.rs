@@ -143,10 +143,8 @@ impl History {
         partition: PartitionId,
         request: HistoryFillRequest,
     ) -> Result<HistoryFillReply, Error> {
-        let reply = self.partitions.ask_leader(partition, request).await;
-        reply.ok_or(Error::NotProposed(
-            "a partition has no leader; repeat the request",
-        ))
+        let late = "a partition has no leader; repeat the request";
+        self.partitions.ask_leader(partition, request, late).await
     }
 
     /// Whether a majority of the replicas that the placement names have no hole.

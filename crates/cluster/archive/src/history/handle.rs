@@ -148,6 +148,7 @@ impl History {
     pub fn change(&self, change: HistoryChange) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let control = &self.control;
+            self.partitions.outages().check_all()?;
             (self.settle_qos0)().await;
             let index = control.commit(ControlCommand::History(change)).await?;
             let in_force = async {
@@ -229,9 +230,8 @@ impl History {
     /// [`Error::NotProposed`] if the partition has no leader.
     pub async fn index(&self, partition: PartitionId) -> Result<u64, Error> {
         let index = self.partitions.read_indexes(partition).ask().await;
-        index.ok_or(Error::NotProposed(
-            "history cannot be read: the partition has no leader",
-        ))
+        let why = "history cannot be read: the partition has no leader";
+        index.ok_or_else(|| self.partitions.outages().explain(partition, why))
     }
 
     /// Reads one page for each selection. They include every message that was acknowledged before this call.
@@ -262,12 +262,13 @@ impl History {
             if selections.len() > HISTORY_SELECTIONS_MAX {
                 return Err(Error::Full("too many topics in one read of history"));
             }
-            let reading = self.read_at(partition, index, selections);
+            let reading = std::pin::pin!(self.read_at(partition, index, selections));
+            let reading = self.partitions.outages().during(partition, reading);
             let pages =
                 tokio::time::timeout(self.partitions.config.publish_deadline, reading).await;
             let mut pages = pages.map_err(|_| {
                 Error::NotProposed("history cannot be read: no reachable replica has this range")
-            })??;
+            })???;
             for it in pages
                 .iter_mut()
                 .flat_map(|it| &mut it.messages)
@@ -281,6 +282,7 @@ impl History {
 
     /// The report of each partition's leader, once it has at least this revision of the rules.
     async fn history_status(&self, revision: u64) -> Result<Vec<proto::HistoryStatusReply>, Error> {
+        self.partitions.outages().check_all()?;
         let status_of = async |partition: u16| {
             let request = proto::HistoryStatusRequest {
                 partition: partition.into(),

@@ -11,7 +11,7 @@ use magpie_partitions::{Error, Partitions};
 use magpie_sink::{Destination, Origin};
 use magpie_state::control::{ControlCommand, ControlState};
 use magpie_state::{
-    ClusterId, SINK_BYTES_DEFAULT, SINK_BYTES_MIN, SINK_FILTERS_MAX, Sink, SinkChange,
+    ClusterId, PartitionId, SINK_BYTES_DEFAULT, SINK_BYTES_MIN, SINK_FILTERS_MAX, Sink, SinkChange,
     SinkDestination, SinkStart,
 };
 
@@ -225,6 +225,8 @@ impl Sinks {
                 is_suspended: false,
                 stores_qos0: new.stores_qos0,
             };
+            // A partition that returns could commit messages before it has the sink.
+            self.partitions.outages().check_all()?;
             self.change_sinks(SinkChange::Add(Box::new(sink))).await
         })
     }
@@ -327,10 +329,12 @@ impl Sinks {
             .map_err(|_| Error::Unknown("a partition has not taken the change of the sinks yet"))?)
     }
 
-    /// Resolves when a partition has at least this revision of the sinks.
+    /// Resolves when a partition has at least this revision of the sinks, or is unavailable.
     async fn has_sinks(&self, partition: u16, revision: u64) {
         let mut again = RetryPause::new(&self.partitions.leaders);
-        while (status::report(self, partition).await).is_none_or(|it| it.revision < revision) {
+        while !self.partitions.outages().contains(PartitionId(partition))
+            && (status::report(self, partition).await).is_none_or(|it| it.revision < revision)
+        {
             again.pause().await;
         }
     }

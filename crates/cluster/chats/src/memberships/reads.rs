@@ -196,7 +196,7 @@ impl TopicMemberships {
         };
         let leader = || asking.leader(partition, request.clone(), ANSWER_WITHIN);
         let too_late = Error::NotProposed("a user's partition does not answer");
-        here_or_leader(self.partitions.reading(), here, leader, too_late).await
+        here_or_leader(self.partitions.reading(), partition, here, leader, too_late).await
     }
 }
 

@@ -49,9 +49,8 @@ impl Eraser {
                 position: position.0,
             };
             // The schedule comes first, because a message moves from there into history.
-            let reply = self.partitions.ask_leader(partition, request).await;
-            let mut reply =
-                reply.ok_or(Error::NotProposed("the topic's partition does not respond"))?;
+            let late = "the topic's partition does not respond";
+            let mut reply = self.partitions.ask_leader(partition, request, late).await?;
             let mut all = Vec::new();
             for at in reply.positions {
                 let publish = Publish::decode(&mut reply.records);

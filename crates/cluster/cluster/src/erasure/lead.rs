@@ -112,6 +112,7 @@ impl Eraser {
             // Acknowledged messages go as well: a push event among them may quote an erased one.
             awaits_reports: due_since.elapsed() < REPORTED_WITHIN,
             sessionless: None,
+            ignored: &[],
         };
         // The state can be ahead of the applied index, up to which the topic index is complete.
         group.wait_applied(upto.index()).await.ok()?;

@@ -41,10 +41,8 @@ impl Eraser {
                     partition: partition.0.into(),
                     after,
                 };
-                let reply = self.partitions.ask_leader(partition, request).await;
-                let reply = reply.ok_or(Error::NotProposed(
-                    "a partition has no leader; repeat the request",
-                ))?;
+                let late = "a partition has no leader; repeat the request";
+                let reply = self.partitions.ask_leader(partition, request, late).await?;
                 let erasures = RecordedErasure::decode_all(reply.erasures);
                 let erasures = erasures.map_err(|_| {
                     Error::NotProposed("a partition's record of erasures is unreadable")

@@ -82,6 +82,7 @@ impl Eraser {
                 | Erasure::Leftovers { .. }
                 | Erasure::FormerMembers
                 | Erasure::Copies(..) => {
+                    self.partitions.outages().check_all()?;
                     self.retained.settle(&[TopicFilter::from_static("#")]).await;
                     if let Erasure::Sender(user) = &erasure {
                         self.forget_connections(user).await?;
@@ -136,6 +137,7 @@ impl Eraser {
     /// As [`erase`](Self::erase).
     pub fn flush(&self, within: Duration) -> BoxFuture<'_, Result<Vec<PendingErasures>, Error>> {
         Box::pin(async move {
+            self.partitions.outages().check_all()?;
             let deadline = magpie_task::deadline(Instant::now(), within);
             let partitions = Vec::from_iter(self.partitions.all());
             // An erasure passes two outboxes on its way to the dead letter of a push event.
@@ -286,6 +288,7 @@ impl Eraser {
                 Done::NotProposed => Err(Error::NotProposed(
                     "a partition has no leader; repeat the request",
                 )),
+                Done::Unavailable(partition) => Err(Error::Unavailable(partition)),
                 Done::Unknown => Err(unknown()),
             }
         };
@@ -337,10 +340,7 @@ impl Eraser {
         };
         let late =
             "a partition has no leader, or a backup is holding its outbox; repeat the request";
-        self.partitions
-            .ask_leader(partition, request)
-            .await
-            .ok_or(Error::NotProposed(late))
+        self.partitions.ask_leader(partition, request, late).await
     }
 
     fn is_overdue(&self, status: &proto::ErasureStatusReply) -> bool {

@@ -41,6 +41,7 @@ impl Inspector {
         for partition in self.partitions.all() {
             let holder = match self.partitions.groups.current(partition) {
                 Some(_) => Some(self.partitions.local.node),
+                None if self.partitions.outages().contains(partition) => None,
                 None => self.partitions.leaders.leader(group_of(partition)),
             };
             holders.entry(holder).or_default().push(partition);

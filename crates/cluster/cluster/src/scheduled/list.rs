@@ -120,7 +120,7 @@ async fn ask(
             .leader(partition, request.clone(), context.deadline)
     };
     let unanswered = Error::NotProposed("a partition has no leader; repeat the request");
-    here_or_leader(context, async || None, leader, unanswered).await
+    here_or_leader(context, partition, async || None, leader, unanswered).await
 }
 
 magpie_partitions::query!(ScheduledRequest -> ScheduledReply: scheduled, serve);

@@ -53,8 +53,13 @@ impl Health {
         self.is_returning.load(Ordering::Relaxed)
     }
 
+    /// The last leader of a partition without a majority has no successor.
+    pub(super) fn must_give_away<M: StateMachine>(&self, group: &RaftGroup<M>) -> bool {
+        group.is_leader() && !self.node.leaders.outages.contains_group(group.group())
+    }
+
     pub(super) async fn give_away<M: StateMachine>(&self, group: &RaftGroup<M>) {
-        while group.is_leader() {
+        while self.must_give_away(group) {
             let members = group.members();
             let metrics = group.metrics();
             let mut others = members

@@ -6,7 +6,6 @@
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use magpie_raft::RaftGroup;
 use magpie_state::control::Service;
 use magpie_task::Backoff;
 
@@ -39,7 +38,7 @@ impl Health {
             return;
         }
         // A leader publishes wills and events, for which its routes must be current.
-        while let Some(group) = partitions().find(RaftGroup::is_leader) {
+        while let Some(group) = partitions().find(|it| self.must_give_away(it)) {
             self.give_away(&group).await;
             Backoff::Prompt.pause().await;
         }

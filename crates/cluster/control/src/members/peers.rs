@@ -101,6 +101,8 @@ pub(crate) struct Answer {
     pub(crate) vitals: Vitals,
     /// An index of the control log that it has applied.
     pub(crate) control_applied: u64,
+    /// The partitions whose marks must wait for it.
+    pub(crate) pending_partitions: Vec<u32>,
     /// Whether its control state has this node set aside.
     pub(crate) is_caller_set_aside: bool,
     /// Whether a replica may lack committed entries after a restart or a rollback.
@@ -334,6 +336,19 @@ impl Peers {
             .unwrap_or(0)
     }
 
+    /// The applied control index and the pending partitions of an incarnation, if it has answered a
+    /// ping that was sent after `time`.
+    pub(crate) fn outage_report(
+        &self,
+        id: NodeIncarnation,
+        time: Instant,
+    ) -> Option<(u64, Vec<u32>)> {
+        let known = self.known.lock();
+        let answer = known.answer(id.node)?;
+        let is_current = answer.id == id && answer.asked >= time;
+        is_current.then(|| (answer.control_applied, answer.pending_partitions.clone()))
+    }
+
     /// Whether a control state that is newer than `index` has this node set aside.
     pub(crate) fn has_set_aside_after(&self, index: u64) -> bool {
         let known = self.known.lock();
@@ -462,6 +477,7 @@ mod tests {
             zone: None,
             vitals: Vitals::default(),
             control_applied: 0,
+            pending_partitions: Vec::new(),
             is_caller_set_aside: false,
             is_recovering: false,
             holes: Holes::new(),

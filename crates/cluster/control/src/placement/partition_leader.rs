@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_partitions::Partitions;
-use magpie_partitions::replica_task::{Partition, propose, uncancelled};
-use magpie_partitions::stream::{Done, Stopping};
+use magpie_partitions::replica_task::{Partition, outbox_drained_to, propose, uncancelled};
+use magpie_partitions::stream::Done;
 use magpie_state::control::MemberState;
 use magpie_state::partition::{PartitionCommand, PartitionState, PushStep};
 use magpie_state::{NodeId, NodeIncarnation, PartitionId, Record, Version};
@@ -394,7 +394,14 @@ impl PartitionLeader {
             let paced_step = async || {
                 let is_applied = step().await;
                 // Publishing the wills is most of the work.
-                let sent = group.until(|state| state.outbox().targets().is_empty());
+                let outages = self.partitions.outages();
+                let sent = async {
+                    if outages.list().is_empty() {
+                        group.until(|it| it.outbox().targets().is_empty()).await;
+                    } else {
+                        outbox_drained_to(group, |it| !outages.contains(it)).await;
+                    }
+                };
                 let _ = tokio::time::timeout(LOOK_EVERY / 2, sent).await;
                 is_applied
             };
@@ -425,14 +432,22 @@ impl PartitionLeader {
             return;
         }
         let record = [Record::FenceStream { stream }];
-        let refusals = self
-            .partitions
-            .all()
-            .map(|it| self.partitions.stream(it).commit(&record));
-        let refused =
-            tokio::time::timeout(CHANGE_WITHIN, futures::future::join_all(refusals)).await;
-        let is_taken = |done: Result<Done, Stopping>| matches!(done, Ok(Done::Taken { .. }));
-        if refused.is_ok_and(|done| done.into_iter().all(is_taken)) {
+        let outages = self.partitions.outages();
+        let refuse = async |partition: PartitionId| {
+            if let Ok(Done::Taken { .. }) = self.partitions.stream(partition).commit(&record).await
+            {
+                return true;
+            }
+            // A mark is lifted only when all nodes refuse the incarnation.
+            let is_marked = outages.mark(partition).is_some();
+            if is_marked {
+                outages.until_skippable(partition).await;
+            }
+            is_marked
+        };
+        let refusals = futures::future::join_all(self.partitions.all().map(refuse));
+        let refused = tokio::time::timeout(CHANGE_WITHIN, refusals).await;
+        if refused.is_ok_and(|all| !all.contains(&false)) {
             let mut refused = self.refused.lock();
             if refused.len() == REFUSED_MAX {
                 refused.pop_first();

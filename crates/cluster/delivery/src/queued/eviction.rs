@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use magpie_partitions::Config;
 use magpie_partitions::index::Waiting;
+use magpie_partitions::outages::Outages;
 use magpie_partitions::replica_task::{Partition, propose, uncancelled};
 use magpie_state::partition::PartitionCommand;
 use magpie_state::{LostTopic, PartitionId, Position};
@@ -60,6 +61,7 @@ pub(super) struct Eviction {
     pub(super) partitions: u16,
     pub(super) group: Partition,
     pub(super) config: Arc<Config>,
+    pub(super) outages: Outages,
     pub(super) began: Instant,
 }
 
@@ -96,6 +98,12 @@ impl Eviction {
             tracing::warn!(target: LOG, partition = %self.partition, untold, "some lost messages are missing from the counts of their sessions; check that all partitions have a leader, or raise cluster.outbox_bytes_max and cluster.log_retain");
         }
         Some(messages)
+    }
+
+    /// Counts dropped messages whose sessions are unknown.
+    pub(super) fn count_unattributed(&self, messages: u64) {
+        count(self.partition, Limit::Room, messages);
+        count_untold(self.partition, messages);
     }
 
     /// Proposes the loss reports and returns how many messages they cover. A failed step is not retried, because it could be counted twice.

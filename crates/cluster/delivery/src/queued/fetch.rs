@@ -116,6 +116,11 @@ impl<'a> Reader<'a> {
 
     /// Like [`matching`](Self::matching), but asks each reachable replica only once.
     pub(crate) async fn matching_once(self, fetch: &Fetch) -> Result<Fetched, Error> {
+        self.context
+            .asking
+            .leaders
+            .outages
+            .check([self.partition])?;
         let wanted = Selection::Matching(fetch);
         match self.here(wanted).await {
             Some(fetched) => Ok(fetched),
@@ -132,7 +137,7 @@ impl<'a> Reader<'a> {
 
     async fn retrying(self, wanted: Selection<'_>) -> Result<Fetched, Error> {
         let (here, elsewhere) = (|| self.here(wanted), || self.elsewhere(wanted));
-        here_or_leader(self.context, here, elsewhere, UNAVAILABLE).await
+        here_or_leader(self.context, self.partition, here, elsewhere, UNAVAILABLE).await
     }
 
     async fn here(self, wanted: Selection<'_>) -> Option<Fetched> {

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use magpie_partitions::replica_task::{outbox_drained, propose};
+use magpie_partitions::replica_task::{outbox_drained, outbox_drained_to, propose};
 use magpie_state::partition::PartitionCommand;
 use magpie_state::{LostTopic, PartitionId, Position, Version};
 use tokio::time::timeout;
@@ -70,7 +70,8 @@ impl Eviction {
         }
         let mut late = self.group.with_state(|it| it.outbox().ends());
         let within = self.config.for_call(URGENT_WITHIN);
-        let _ = timeout(within, outbox_drained(&self.group)).await;
+        let drained = outbox_drained_to(&self.group, |it| !self.outages.contains(it));
+        let _ = timeout(within, drained).await;
         late.retain(|(target, seq)| {
             self.group
                 .with_state(|it| it.outbox().contains(*target, *seq))
@@ -79,7 +80,9 @@ impl Eviction {
         self.flag_readers(late, upto, flagged).await
     }
 
-    async fn flag_readers(
+    /// Flags all sessions in `targets` that may need a message of this partition, unless an earlier
+    /// record covers the position `evicted`.
+    pub(super) async fn flag_readers(
         &self,
         mut targets: Vec<PartitionId>,
         evicted: Position,

@@ -137,6 +137,7 @@ impl Retention {
             partitions,
             awaits_reports: false,
             sessionless: None,
+            ignored: &[],
         };
         sweep(partition, group, index, &query, &mut None, usize::MAX).await?;
         let lost = index.kept_at(lost).await.ok()?;
@@ -149,6 +150,7 @@ impl Retention {
             partitions,
             group: group.clone(),
             config: self.partitions.config.clone(),
+            outages: self.partitions.outages().clone(),
             began: Instant::now(),
         };
         evictor.flag_sessions(by_topic(&lost)).await?;

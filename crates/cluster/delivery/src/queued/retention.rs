@@ -11,7 +11,7 @@
 //! and deletes those that are no longer needed.
 //!
 //! A partition that does not respond is assumed to need everything. Nothing is trimmed then, and the log grows up to `message_hold_bytes`.
-//! Above that, the oldest messages are dropped and counted as lost.
+//! Above that, `stuck_log` drops messages and counts them as lost.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -31,13 +31,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::eviction::{self, Eviction, Limit, by_topic};
-use super::loss_flags::FlaggedReaders;
+use super::eviction::{self, Eviction};
 use super::retention_rules;
+use super::stuck_log::StuckLog;
 use super::sweep::sweep;
-use crate::queued::undelivered::{Sessionless, UndeliveredQuery};
-
-const LOG: &str = "magpie_cluster::queued::retention";
+use crate::queued::undelivered::{Sessionless, Undelivered, UndeliveredQuery};
 
 /// The number of rounds per `log_retain`.
 const ROUNDS_PER_RETENTION: u32 = 8;
@@ -86,7 +84,7 @@ struct Round {
     /// Whether the log's growth has started the current round ahead of its time.
     is_for_growth: bool,
     sessionless: Sessionless,
-    flagged: FlaggedReaders,
+    stuck_log: StuckLog,
     sizes: LeaderGauges,
 }
 
@@ -161,7 +159,7 @@ impl Retention {
             swept: None,
             is_for_growth: false,
             sessionless: Sessionless::default(),
-            flagged: FlaggedReaders::default(),
+            stuck_log: StuckLog::default(),
             sizes: LeaderGauges::new(partition, &SIZES),
         };
         round.is_for_growth = tokio::select! {
@@ -230,6 +228,7 @@ impl Retention {
             partitions,
             awaits_reports: false,
             sessionless: Some(&round.sessionless),
+            ignored: &[],
         };
         let mut settled = {
             let settings = self.partitions.config.settings.get();
@@ -280,10 +279,17 @@ impl Retention {
             partitions,
             group: group.clone(),
             config: Arc::clone(&self.partitions.config),
+            outages: self.partitions.outages().clone(),
             began: Instant::now(),
         };
-        if trimmed.is_none() && !self.partitions.config.settings.get().is_provisional {
-            limit_stuck_log(&evictor, &index, &mut round.flagged).await;
+        // A trim succeeds during an outage too, if the log has no new messages.
+        if trimmed.is_some() && evictor.outages.list().is_empty() {
+            round.stuck_log.reset();
+        } else if !self.partitions.config.settings.get().is_provisional {
+            let (stuck_log, every) = (&mut round.stuck_log, self.round_every());
+            stuck_log
+                .limit(&evictor, &index, &undelivered_query, every)
+                .await;
         }
         // After a failed sweep, the excess may consist of delivered messages, and a partition may be
         // unable to flag its sessions.
@@ -314,51 +320,44 @@ pub async fn trim(
     batches: &mut usize,
 ) -> Option<()> {
     while group.with_state(PartitionState::trimmed) < settled {
-        let young = index.oldest_young(settled, MESSAGES_MAX.get(), TOPICS_MAX);
-        let young = young.await.ok()?;
-        let last = young.messages.last().map(|it| it.position);
-        let needed = undelivered_query
-            .ask(partition, group, &young.topics, last)
-            .await?;
-        let is_needed = |topic, position| needed.is_needed(topic, position);
-        for (upto, keep) in in_steps(&young, is_needed) {
-            let copies = !keep.is_empty();
-            let trim = PartitionCommand::Trim { upto, keep };
-            let at = propose(group, &trim).await?;
-            if copies {
-                checkpointed(group, at).await;
-            }
-        }
+        let (young, needed) =
+            oldest_batch(partition, group, index, undelivered_query, settled).await?;
+        trim_batch(group, &young, &needed).await?;
         *batches += 1;
     }
     Some(())
 }
 
-/// Drops the oldest messages if trimming has failed for so long that the log itself exceeds
-/// `message_hold_bytes`. Their holders are unknown then.
-async fn limit_stuck_log(
-    evictor: &Eviction,
+/// The oldest young messages up to the index `settled`, and which of them are needed.
+pub(super) async fn oldest_batch(
+    partition: PartitionId,
+    group: &Partition,
     index: &PartitionIndex,
-    flagged: &mut FlaggedReaders,
-) -> Option<()> {
-    let limit = evictor.config.settings.get().message_hold_bytes.as_u64();
-    let held = evictor.group.settled(limit, Duration::MAX).unwrap_or(0);
-    if held <= evictor.group.with_state(PartitionState::trimmed) {
-        return Some(());
-    }
-    let young = index.oldest_young(held, usize::MAX, usize::MAX);
+    query: &UndeliveredQuery<'_>,
+    settled: u64,
+) -> Option<(Waiting, Undelivered)> {
+    let young = index.oldest_young(settled, MESSAGES_MAX.get(), TOPICS_MAX);
     let young = young.await.ok()?;
-    let kept = index.kept_after(Position::START, usize::MAX, usize::MAX, u64::MAX);
-    let mut topics = by_topic(&kept.await.ok()?);
-    topics.extend(by_topic(&young));
-    let upto = Position::end_of(held);
-    evictor
-        .flag_sessions_urgently(topics.clone(), upto, flagged)
-        .await?;
-    let removal = move |lost| PartitionCommand::EvictUpTo { upto, lost };
-    let partition = evictor.partition;
-    let log = move |lost| tracing::warn!(target: LOG, %partition, %upto, lost, limit, "queued messages exceed cluster.message_hold_bytes, oldest dropped");
-    evictor.remove(Limit::Room, topics, removal, log).await
+    let last = young.messages.last().map(|it| it.position);
+    let needed = query.ask(partition, group, &young.topics, last).await?;
+    Some((young, needed))
+}
+
+pub(super) async fn trim_batch(
+    group: &Partition,
+    young: &Waiting,
+    needed: &Undelivered,
+) -> Option<()> {
+    let is_needed = |topic, position| needed.is_needed(topic, position);
+    for (upto, keep) in in_steps(young, is_needed) {
+        let copies = !keep.is_empty();
+        let trim = PartitionCommand::Trim { upto, keep };
+        let at = propose(group, &trim).await?;
+        if copies {
+            checkpointed(group, at).await;
+        }
+    }
+    Some(())
 }
 
 /// Splits a range into trims that each keep a bounded number of bytes. Splits only between log entries.

@@ -15,6 +15,7 @@ use magpie_state::partition::PartitionCommand;
 use super::deliverable;
 use super::eviction::{Eviction, Limit, by_topic, excess};
 use super::holdings::Holdings;
+use super::loss_flags::FlaggedReaders;
 use super::undelivered::UndeliveredQuery;
 
 const LOG: &str = "magpie_cluster::queued::retention_rules";
@@ -43,13 +44,25 @@ pub(super) async fn enforce(
             let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
             let upto = index.published_by(now.ms().saturating_sub(age_ms));
             let old = index.oldest_kept_of(filter, upto, MESSAGES_MAX, TOPICS_MAX);
-            evict(evictor, index, &old.await.ok()?, Limit::Age, now).await?;
+            evict(evictor, index, &old.await.ok()?, Limit::Age, now, None).await?;
         }
         if let Some(limit) = rule.bytes {
-            limit_bytes(evictor, index, query, filter, limit, now).await?;
+            limit_bytes(evictor, index, query, filter, limit, now, None).await?;
         }
     }
     Some(())
+}
+
+/// Enforces `message_hold_bytes` during an outage, without waiting for the unavailable partitions.
+pub(super) async fn enforce_urgently(
+    evictor: &Eviction,
+    index: &PartitionIndex,
+    query: &UndeliveredQuery<'_>,
+    limit: u64,
+    flagged: &mut FlaggedReaders,
+) -> Option<()> {
+    let now = query.asking.groups.clock().earlier();
+    limit_bytes(evictor, index, query, None, limit, now, Some(flagged)).await
 }
 
 /// Takes the bytes above `limit` from their heaviest holders.
@@ -60,6 +73,7 @@ async fn limit_bytes(
     filter: Option<&TopicFilter>,
     limit: u64,
     now: Earlier,
+    mut urgent: Option<&mut FlaggedReaders>,
 ) -> Option<()> {
     let Some(excess) = excess(index.kept_bytes_of(filter).await.ok()?, limit) else {
         return Some(());
@@ -71,7 +85,7 @@ async fn limit_bytes(
     let kind = filter.map_or(Limit::Room, |_| Limit::Bytes);
     for positions in positions.chunks(MESSAGES_MAX) {
         let messages = index.kept_at(positions).await.ok()?;
-        evict(evictor, index, &messages, kind, now).await?;
+        evict(evictor, index, &messages, kind, now, urgent.as_deref_mut()).await?;
     }
     Some(())
 }
@@ -144,14 +158,19 @@ async fn evict(
     old: &Waiting,
     limit: Limit,
     now: Earlier,
+    urgent: Option<&mut FlaggedReaders>,
 ) -> Option<()> {
-    if old.messages.is_empty() {
+    let Some(last) = old.messages.last().map(|it| it.position) else {
         return Some(());
-    }
+    };
     let partition = evictor.partition;
     let deliverable = deliverable::positions(partition, &evictor.group, index, old, now).await;
     let deliverable = index.kept_at(&deliverable).await.ok()?;
-    evictor.flag_sessions(by_topic(&deliverable)).await?;
+    let lost = by_topic(&deliverable);
+    match urgent {
+        Some(flagged) => evictor.flag_sessions_urgently(lost, last, flagged).await?,
+        None => evictor.flag_sessions(lost).await?,
+    }
     let positions = old.messages.iter().map(|it| it.position).collect();
     let removal = |lost| PartitionCommand::Evict { positions, lost };
     let log = move |lost| {

@@ -37,6 +37,8 @@ pub struct UndeliveredQuery<'a> {
     pub awaits_reports: bool,
     /// Spares queries to a caller that asks about one partition repeatedly.
     pub sessionless: Option<&'a Sessionless>,
+    /// The partitions that are not asked. The caller flags their sessions before it drops a message.
+    pub ignored: &'a [PartitionId],
 }
 
 /// The partitions that had no persistent session, each with the end of the asking partition's log
@@ -202,8 +204,15 @@ impl UndeliveredQuery<'_> {
         topics: &[TopicName],
         mut merge: impl FnMut(u16, usize, &proto::NeededReply),
     ) -> Option<()> {
+        let mut partitions = partitions.to_vec();
+        partitions.retain(|it| !self.ignored.contains(&PartitionId(*it)));
         let mut from = 0;
         while from < topics.len() {
+            // The other partitions would search their sessions in vain.
+            let outages = &self.asking.leaders.outages;
+            outages
+                .check(partitions.iter().copied().map(PartitionId))
+                .ok()?;
             let mut bytes = 0;
             let some = topics[from..].iter().take(TOPICS_MAX).take_while(|topic| {
                 bytes += topic.as_str().len() + 4;

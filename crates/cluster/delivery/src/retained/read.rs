@@ -86,7 +86,7 @@ pub(crate) async fn read_page(
         Page::from_reply(partition, reply, context.large)
     };
     let late = Error::NotProposed("reading a partition's retained messages timed out");
-    let page = here_or_leader(context, here, leader, late).await?;
+    let page = here_or_leader(context, partition, here, leader, late).await?;
     asking.groups.await_time().await;
     Ok(page.into_items(partition, asking.groups.clock().later()))
 }

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use magpie_codec::{PacketId, Text};
 use magpie_partitions::groups::Groups;
-use magpie_partitions::query::{ReadContext, here_or_leader, partition_id, replica, unavailable};
-use magpie_partitions::read_index::ReadIndexes;
-use magpie_partitions::{Error, proto};
+use magpie_partitions::query::{here_or_leader, partition_id, replica, unavailable};
+use magpie_partitions::{Error, Partitions, proto};
 use magpie_state::{ClientId, Dedup, Epoch, PartitionId, Position, PublishKey};
 use tonic::Status;
 
@@ -28,14 +27,12 @@ pub struct Retry {
 
 /// Reads linearizably.
 pub(crate) async fn find(
-    context: ReadContext<'_>,
-    indexes: &ReadIndexes,
+    partitions: &Partitions,
     retry: &Retry,
 ) -> Result<Option<Position>, Error> {
+    let context = partitions.reading();
     let too_late = Error::NotProposed("the topic's partition has no leader with a quorum");
-    let Some(at_least) = indexes.ask().await else {
-        return Err(too_late);
-    };
+    let at_least = partitions.read_index(retry.partition).await?;
     let request = proto::FirstAttemptRequest {
         partition: retry.partition.0.into(),
         at_least,
@@ -52,7 +49,7 @@ pub(crate) async fn find(
     let asking = context.asking;
     let here = || asking.node(asking.node, request.clone(), LOCAL_WITHIN);
     let leader = || asking.leader(retry.partition, request.clone(), context.deadline);
-    let reply = here_or_leader(context, here, leader, too_late).await?;
+    let reply = here_or_leader(context, retry.partition, here, leader, too_late).await?;
     Ok(reply.position.map(Position))
 }
 

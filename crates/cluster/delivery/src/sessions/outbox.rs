@@ -23,7 +23,7 @@ use magpie_partitions::replica_task::{Partition, propose, uncancelled};
 use magpie_partitions::stream::{Appended, propose_append};
 use magpie_partitions::{proto, query};
 use magpie_state::partition::{AppendAnswer, OutboxBatch, PartitionAnswer, PartitionCommand};
-use magpie_state::{Epoch, NodeId, NodeIncarnation, PartitionId, Publish, Record};
+use magpie_state::{Epoch, NodeId, NodeIncarnation, PartitionId, Publish, Record, Version};
 use magpie_task::Backoff;
 use tokio::task::JoinSet;
 
@@ -137,6 +137,9 @@ impl Outbox {
                 committed = 0;
                 continue;
             }
+            if !self.may_send().await {
+                return std::future::pending().await;
+            }
             let mut batches = self.group.with_state(|state| {
                 state
                     .outbox()
@@ -174,6 +177,23 @@ impl Outbox {
                 }
             }
         }
+    }
+
+    /// Waits while the target has a mark that is not drained: a will must not overtake the batches of
+    /// its connection, for which the detach has not waited. Returns false if the node stops.
+    async fn may_send(&self) -> bool {
+        let Sessions {
+            control,
+            health,
+            partitions,
+            ..
+        } = &self.parts.sessions;
+        // Without a lease, this node may not know the mark.
+        while control.allows(Version::PARTIAL_AVAILABILITY)
+            && !health.lease.is_valid(std::time::Instant::now())
+            && control.catch_up().await.is_err()
+        {}
+        partitions.outages().until_drained(self.target).await
     }
 
     /// Removes the batches up to `upto`, which the target has committed, from the outbox. Returns whether the removal committed.

@@ -7,7 +7,7 @@
 //! acknowledged it, or have disconnected since. Only the newest message per topic and second is reported, and only while
 //! [events](magpie_state::partition::PartitionState::emits_events) are enabled.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 use magpie_codec::TopicName;
@@ -64,6 +64,9 @@ async fn report_while_enabled(
     let mut reader = Reader::new(group.clone(), feeds.of(partition), from);
     // The rounds that await their second report, oldest first.
     let mut rounds: VecDeque<(Instant, Topics)> = VecDeque::new();
+    // The topics of the rounds that have left out an unavailable partition.
+    let mut owed = Topics::new();
+    let mut recoveries = partitions.outages().recoveries();
     while group.with_state(PartitionState::emits_events) {
         let mut topics = Topics::new();
         let applied = group.applied();
@@ -76,18 +79,25 @@ async fn report_while_enabled(
                 Read::Stopped => return,
             }
         }
+        let recovered = partitions.outages().recoveries();
+        if std::mem::replace(&mut recoveries, recovered) != recovered {
+            merge(&mut topics, std::mem::take(&mut owed));
+        }
         if !topics.is_empty() {
             report(partitions, partition, &topics, false).await;
             rounds.push_back((Instant::now(), topics));
         }
         let is_late = |(since, _): &mut (Instant, Topics)| since.elapsed() >= LATE_AFTER;
-        if let Some((_, topics)) = rounds.pop_front_if(is_late)
-            && !report(partitions, partition, &topics, true).await
-        {
-            // A session partition did not respond, or lacks a progress report. Retry these topics with the next round.
-            match rounds.front_mut() {
-                Some((_, next)) => merge(next, topics),
-                None => rounds.push_front((Instant::now(), topics)),
+        if let Some((_, topics)) = rounds.pop_front_if(is_late) {
+            let failed = report(partitions, partition, &topics, true).await;
+            if failed.iter().any(|it| !partitions.outages().contains(*it)) {
+                // A session partition did not respond, or lacks a progress report. Retry these topics with the next round.
+                match rounds.front_mut() {
+                    Some((_, next)) => merge(next, topics),
+                    None => rounds.push_front((Instant::now(), topics)),
+                }
+            } else if !failed.is_empty() {
+                merge(&mut owed, topics);
             }
         }
         while rounds.len() > ROUNDS_MAX
@@ -124,16 +134,16 @@ fn note(entry: &Entry, topics: &mut Topics) {
     }
 }
 
-/// Reports `topics` to all session partitions, and returns whether all of them confirmed.
+/// Reports `topics` to all session partitions, and returns those that did not confirm.
 async fn report(
     partitions: &Partitions,
     partition: PartitionId,
     topics: &Topics,
     late: bool,
-) -> bool {
+) -> BTreeSet<PartitionId> {
     let asking = partitions.asking();
     let topics: Vec<_> = topics.iter().collect();
-    let mut is_known = true;
+    let mut failed = BTreeSet::new();
     for some in topics.chunks(TOPICS_MAX) {
         let replies = (0..partitions.count()).map(|sessions| {
             let request = proto::AwaitRequest {
@@ -149,9 +159,10 @@ async fn report(
             asking.leader(PartitionId(sessions), request, ANSWER_WITHIN)
         });
         let replies = futures::future::join_all(replies).await;
-        is_known &= replies.iter().all(Option::is_some);
+        let replies = partitions.all().zip(replies);
+        failed.extend(replies.filter(|it| it.1.is_none()).map(|it| it.0));
     }
-    is_known
+    failed
 }
 
 magpie_partitions::query!(AwaitRequest -> AwaitReply: r#await, serve);

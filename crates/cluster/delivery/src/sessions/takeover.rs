@@ -7,7 +7,8 @@
 //!
 //! So CONNACK waits until the old connection can append nothing more. Usually its node confirms that, which costs one call. If that node is
 //! unresponsive, the new node commits a *fence* in every partition, which refuses the client's messages of older epochs. Fences are only
-//! the fallback: they cost a commit per partition, and a partition that has one must decode every batch.
+//! the fallback: they cost a commit per partition, and a partition that has one must decode every batch. An unavailable partition
+//! is not waited for: its mark keeps the old messages before the new ones (`fences`).
 //!
 //! ```text
 //!   new node                    partition of the client            previous node
@@ -33,6 +34,7 @@ mod abandoned;
 mod commit;
 mod detaching;
 mod disconnect;
+mod fences;
 mod handover;
 mod load;
 mod pending;
@@ -130,6 +132,9 @@ impl Takeover {
         on_attached: Box<dyn FnOnce() + Send>,
     ) -> Result<Attached, Error> {
         let (client, takeover) = (attach.client.clone(), self.clone());
+        let outages = self.inner.partitions.outages();
+        let partition = self.partition_of(&client);
+        outages.check([partition])?;
         let (outcome_tx, mut outcome_rx) = oneshot::channel();
         magpie_task::spawn(async move {
             let outcome = takeover.attach_to_the_end(attach, notes, on_attached).await;
@@ -138,14 +143,15 @@ impl Takeover {
             }
         });
         let within = self.inner.partitions.config.publish_deadline + CONFIRM_WITHIN;
-        if let Ok(outcome) = tokio::time::timeout(within, &mut outcome_rx).await {
-            return outcome.unwrap_or(Err(Error::Stopping));
-        }
+        let waiting = outages.during(partition, &mut outcome_rx);
+        let error = match tokio::time::timeout(within, waiting).await {
+            Ok(Ok(outcome)) => return outcome.unwrap_or(Err(Error::Stopping)),
+            Ok(Err(unavailable)) => unavailable,
+            Err(_) => Error::Unknown("the attach timed out"),
+        };
         outcome_rx.close();
         // The outcome may have arrived just before the close. The task will not undo it then, so it must not be dropped.
-        outcome_rx
-            .try_recv()
-            .unwrap_or(Err(Error::Unknown("the attach timed out")))
+        outcome_rx.try_recv().unwrap_or(Err(error))
     }
 
     async fn attach_to_the_end(
@@ -388,49 +394,6 @@ impl Takeover {
         }
     }
 
-    /// Commits a fence in every partition. Retries until all have it, or until the incarnation `against` is over, which makes fences
-    /// unnecessary.
-    async fn fence(
-        &self,
-        client: &ClientId,
-        epoch: Epoch,
-        against: NodeIncarnation,
-    ) -> Result<(), Error> {
-        let record = [Record::Fence {
-            client: client.clone(),
-            epoch,
-            against,
-        }];
-        let fences = self.streams().iter().map(async |stream| {
-            loop {
-                match stream.commit(&record).await? {
-                    Done::Taken { .. } => return Ok(()),
-                    Done::NotProposed | Done::Unknown => {}
-                }
-            }
-        });
-        tokio::select! {
-            raised = futures::future::try_join_all(fences) => raised.map(|_| ()),
-            () = self.wait_until_over(against) => Ok(()),
-        }
-    }
-
-    /// Returns when an incarnation is over and every leader has had time to learn that. Such a leader refuses the incarnation's batches.
-    async fn wait_until_over(&self, holder: NodeIncarnation) {
-        let control = &self.inner.control;
-        let mut applied = control.applied();
-        if applied
-            .wait_for(|_| control.has_ended(holder))
-            .await
-            .is_err()
-        {
-            // The node is stopping.
-            std::future::pending::<()>().await;
-        }
-        let config = &self.inner.partitions.config;
-        tokio::time::sleep(config.for_round_trips(CONFIRM_WITHIN, 2)).await;
-    }
-
     /// Asks the previous node to close its fenced connection and lower the fences, until it confirms or its incarnation is over.
     async fn supersede_until_gone(&self, client: ClientId, epoch: Epoch, holder: NodeIncarnation) {
         let parts = &self.inner;
@@ -530,16 +493,6 @@ impl Takeover {
         };
         self.inner.events.send(event).await.ok()?;
         tokio::time::timeout(CLOSE_WITHIN, is_gone).await.ok()?.ok()
-    }
-
-    /// Returns whether every partition has committed the Unfence.
-    async fn lower_fences(&self, client: ClientId, epoch: Epoch) -> bool {
-        let record = [Record::Unfence { client, epoch }];
-        let lowered = self.streams().iter().map(|stream| stream.commit(&record));
-        let lowered = futures::future::join_all(lowered).await;
-        lowered
-            .iter()
-            .all(|it| matches!(it, Ok(Done::Taken { .. })))
     }
 
     fn stream_of(&self, client: &ClientId) -> &Stream {

@@ -19,6 +19,8 @@ pub(crate) async fn read(
     partitions: &Partitions,
     client: &ClientId,
 ) -> Result<Vec<(PacketId, PartitionId)>, Error> {
+    // A skipped identifier could later make its partition drop a message as a duplicate.
+    partitions.outages().check_all()?;
     let reads = Vec::from_iter(partitions.all().map(|it| read_one(partitions, it, client)));
     let mut unreleased = Vec::new();
     for (partition, reply) in (0..).map(PartitionId).zip(try_join_all(reads).await?) {
@@ -36,9 +38,7 @@ async fn read_one(
 ) -> Result<proto::UnreleasedReply, Error> {
     let (context, asking) = (partitions.reading(), partitions.asking());
     let too_late = Error::NotProposed("a partition has no leader with a quorum");
-    let Some(at_least) = partitions.read_indexes(partition).ask().await else {
-        return Err(too_late);
-    };
+    let at_least = partitions.read_index(partition).await?;
     let request = proto::UnreleasedRequest {
         partition: u32::from(partition.0),
         at_least,
@@ -46,7 +46,7 @@ async fn read_one(
     };
     let here = || asking.node(asking.node, request.clone(), LOCAL_WITHIN);
     let leader = || asking.leader(partition, request.clone(), context.deadline);
-    here_or_leader(context, here, leader, too_late).await
+    here_or_leader(context, partition, here, leader, too_late).await
 }
 
 magpie_partitions::query!(UnreleasedRequest -> UnreleasedReply: unreleased, serve);

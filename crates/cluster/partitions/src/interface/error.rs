@@ -2,12 +2,18 @@
 //!
 //! The variants say whether an operation may have taken effect. The caller maps them to MQTT Reason Codes or HTTP statuses.
 
-/// Why a cluster operation failed.
+use magpie_state::PartitionId;
+
+/// Why a cluster operation failed. Any operation that needs a partition can fail with
+/// [`Unavailable`](Self::Unavailable).
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
     /// Nothing was proposed: no leader is known, or the queue to it is full. A retry is safe.
     #[error("not proposed: {0}")]
     NotProposed(&'static str),
+    /// Nothing was proposed, because the request needs this partition, which has no majority.
+    #[error("partition {0} is unavailable until a majority of its replicas is back: retry later")]
+    Unavailable(PartitionId),
     /// The proposal may or may not commit. Close the connection instead of responding.
     #[error("outcome unknown: {0}")]
     Unknown(&'static str),
@@ -28,10 +34,21 @@ pub enum Error {
     Stopping,
 }
 
+impl Error {
+    /// The unavailable partition, if that is the cause.
+    #[must_use]
+    pub const fn outage(&self) -> Option<PartitionId> {
+        match self {
+            Self::Unavailable(partition) => Some(*partition),
+            _ => None,
+        }
+    }
+}
+
 /// Whether this node may accept clients, and why not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Readiness {
-    /// The leaders of the control group and of every partition were confirmed recently.
+    /// The leaders of the control group and of every partition without a mark were confirmed recently.
     Ready,
     /// The node must not accept clients. Holds a one-line reason for the operator.
     NotReady(String),

@@ -26,6 +26,8 @@ pub enum Submitted {
     Committed(Committed),
     /// Certainly never proposed, so the client may be sent an error.
     NotProposed,
+    /// Never proposed, because the partition is marked as unavailable.
+    Unavailable,
     /// Never proposed, because this node is low on disk space, or cannot save a deleted file.
     NoRoom,
     /// May or may not have been committed. Close the connection, so that the client retries.

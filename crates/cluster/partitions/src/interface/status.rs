@@ -41,6 +41,8 @@ pub struct Status {
     pub margin: Option<Margin>,
     /// The partitions with fewer replicas than the replication factor and the members allow, in ascending order.
     pub under_replicated: Vec<u16>,
+    /// The partitions that are marked as unavailable, in ascending order.
+    pub unavailable: Vec<u16>,
     /// By node name, the partitions whose history that node is still copying.
     pub missing_history: BTreeMap<String, Vec<u16>>,
     /// The members' zones, by name.
@@ -322,6 +324,8 @@ pub struct PartitionContents {
     pub outbox_bytes: u64,
     /// Outbox batches that other partitions have not accepted yet.
     pub outbox: usize,
+    /// The used part of `outbox_bytes_max`.
+    pub outbox_used: f64,
     /// For each cluster-wide limit, by the name of its setting: the used part of this partition's share.
     pub limits_used: Vec<(&'static str, f64)>,
     /// The replica's estimated memory. [`of`](Self::of) leaves out the index.
@@ -391,6 +395,8 @@ impl PartitionContents {
             memberships: state.memberships().count(),
             keys: state.key_count(),
             outbox_bytes: state.outbox().bytes(),
+            outbox_used: state.outbox().bytes() as f64
+                / state.limits().outbox_bytes_max.max(1) as f64,
             retained_bytes: state.retained().bytes(),
             retained_not_kept: state.retained().not_kept(),
             outbox: state

@@ -60,6 +60,7 @@ impl Batch {
             let Item {
                 records,
                 queued,
+                outlasts_outage: _,
                 done,
                 _bytes,
             } = item;

@@ -262,15 +262,28 @@ impl Sender {
 
     /// Builds a batch from the waiting submissions. Returns false if there are none.
     fn make_batch(&mut self) -> bool {
-        let Some(batch) = Batch::take(self.next_seq, &mut self.waiting) else {
+        if self.waiting.is_empty() {
             return false;
-        };
-        fail_point!("stream.batched", [batch.records()]);
-        // Nobody waits for this number.
+        }
+        // The lock orders this with `has_unanswered`: once a node has applied a mark and reported
+        // an empty stream, it builds no batch with a client's message.
+        let mut is_refused = false;
         self.progress.send_if_modified(|it| {
-            it.built = batch.seq;
+            is_refused = self.partitions.outages().contains(self.partition)
+                && self.waiting.iter().any(|it| !it.outlasts_outage);
+            if !is_refused {
+                it.built = self.next_seq;
+            }
+            // No task waits for this number.
             false
         });
+        if is_refused {
+            self.expire_deadlines();
+            return self.make_batch();
+        }
+        let batch = Batch::take(self.next_seq, &mut self.waiting);
+        let batch = batch.expect("a submission is waiting");
+        fail_point!("stream.batched", [batch.records()]);
         self.next_seq += 1;
         self.unanswered.push_back(batch);
         true
@@ -372,20 +385,30 @@ impl Sender {
     }
 
     /// Fails the submissions that are past their deadline: as not proposed if they are in no batch yet, otherwise as unknown. Their batches
-    /// are still sent, because sequence numbers must have no gaps.
+    /// are still sent, because sequence numbers must have no gaps. The mark of an outage ends all deadlines.
     fn expire_deadlines(&mut self) {
         let deadline = self.partitions.config.publish_deadline;
-        let has_expired = |item: &mut Item| item.queued.elapsed() > deadline;
-        while let Some(item) = self.waiting.pop_front_if(has_expired) {
-            (item.done)(Done::NotProposed);
+        let is_unavailable = self.partitions.outages().contains(self.partition);
+        let has_expired = |queued: Instant| is_unavailable || queued.elapsed() > deadline;
+        let mut lasting = Vec::new();
+        while let Some(item) = self.waiting.pop_front_if(|it| has_expired(it.queued)) {
+            if item.outlasts_outage {
+                lasting.push(item);
+            } else if is_unavailable {
+                (item.done)(Done::Unavailable(self.partition));
+            } else {
+                (item.done)(Done::NotProposed);
+            }
+        }
+        for item in lasting.into_iter().rev() {
+            self.waiting.push_front(item);
         }
         let mut given_up = Vec::new();
         let members = self
             .unanswered
             .iter_mut()
             .flat_map(|batch| &mut batch.members);
-        let is_late =
-            |member: &&mut Member| !member.is_patient && member.queued.elapsed() > deadline;
+        let is_late = |member: &&mut Member| !member.is_patient && has_expired(member.queued);
         for member in members.filter(is_late) {
             if let Some(done) = member.done.take() {
                 given_up.push((member.client.clone(), done));
@@ -481,6 +504,7 @@ mod tests {
         sender.waiting.push_back(Item {
             records: Records::new(EncodedRecords::of(&[Record::NodeAlive { at_ms: 1 }]), None),
             queued: Instant::now(),
+            outlasts_outage: false,
             done: Box::new(|_| ()),
             _bytes: Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap(),
         });

@@ -97,6 +97,18 @@ pub enum ControlCommand {
         /// The partitions that have had a leader.
         partitions: Vec<PartitionId>,
     },
+    /// Makes the requests that need these partitions fail at once, because they have no majority.
+    MarkUnavailable {
+        /// The partitions. One that has never had a leader is ignored.
+        partitions: Vec<PartitionId>,
+    },
+    /// Drains marks, or removes them if they are drained.
+    LiftUnavailable {
+        /// The partitions, each with the index of its mark. Any other mark is not affected.
+        marks: Vec<(PartitionId, u64)>,
+        /// The command is refused unless these include all members that are up.
+        confirmed: Vec<(NodeId, Incarnation)>,
+    },
     /// Updates the filters for which a node has connected subscribers.
     #[serde(skip)]
     Routes {

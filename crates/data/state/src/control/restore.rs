@@ -59,6 +59,7 @@ impl ControlState {
             former,
             placement,
             founders,
+            unavailable,
             routes,
             route_bytes,
             history,
@@ -99,6 +100,7 @@ impl ControlState {
         let partitions = (0..settings.partitions).map(PartitionId);
         *placement = partitions.map(|id| (id, vec![node])).collect();
         founders.clear();
+        unavailable.clear();
         // Partitions of other ages may have other rules. Their leaders copy only a revision above 0.
         history.revision += 1;
         sinks.restore();

@@ -23,6 +23,7 @@ mod table {
     pub(super) const SERVICE: u8 = b'v';
     pub(super) const PLACEMENT: u8 = b'p';
     pub(super) const FOUNDERS: u8 = b'f';
+    pub(super) const OUTAGE: u8 = b'o';
     pub(super) const LAST_BACKUP: u8 = b'b';
     pub(super) const ROUTE: u8 = b'r';
     pub(super) const TOPIC_MEMBERSHIPS: u8 = b'M';
@@ -104,6 +105,10 @@ pub(super) fn founders_key(partition: PartitionId) -> Vec<u8> {
     partition_key(table::FOUNDERS, partition)
 }
 
+pub(super) fn outage_key(partition: PartitionId) -> Vec<u8> {
+    partition_key(table::OUTAGE, partition)
+}
+
 fn partition_key(table: u8, partition: PartitionId) -> Vec<u8> {
     let mut key = vec![table];
     key.put_u16_le(partition.0);
@@ -158,6 +163,7 @@ impl ControlState {
                     .keys()
                     .map(|partition| founders_key(*partition)),
             )
+            .chain(self.unavailable.keys().map(|it| outage_key(*it)))
             .chain(self.uses_topic_memberships.then(topic_memberships_key))
             .chain((self.shared_settings.revision > 0).then(shared_settings_key))
             .chain(self.last_backup_ms.map(|_| last_backup_key()))
@@ -191,6 +197,7 @@ impl ControlState {
             table::SERVICE => self.services.get(&node()?).map(to_json),
             table::PLACEMENT => self.placement.get(&partition()?).map(to_json),
             table::FOUNDERS => self.founders.get(&partition()?).map(to_json),
+            table::OUTAGE => self.unavailable.get(&partition()?).map(to_json),
             table::LAST_BACKUP => self.last_backup_ms.as_ref().map(to_json),
             table::ROUTE => {
                 self.route_value(&TopicFilter::try_from(std::str::from_utf8(rest).ok()?).ok()?)
@@ -267,6 +274,11 @@ impl ControlState {
                 let partition = PartitionId(read_u16(&mut key, "partition")?);
                 self.founders
                     .insert(partition, from_json(&value, "founders")?);
+            }
+            table::OUTAGE => {
+                let partition = PartitionId(read_u16(&mut key, "partition")?);
+                self.unavailable
+                    .insert(partition, from_json(&value, "outage")?);
             }
             table::LAST_BACKUP => self.last_backup_ms = Some(from_json(&value, "last backup")?),
             table::ROUTE => {

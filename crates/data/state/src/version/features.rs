@@ -216,4 +216,6 @@ impl Version {
     /// At a limit, a retained write that cannot be refused replaces or removes the old message, and
     /// a write that frees memory is accepted.
     pub const RETAINED_AT_LIMITS: Self = Self(9);
+    /// A partition without a majority is marked as unavailable, and stops only its own requests.
+    pub const PARTIAL_AVAILABILITY: Self = Self(9);
 }

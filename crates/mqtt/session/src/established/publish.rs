@@ -34,6 +34,8 @@ pub(crate) struct OpenPublish {
     qos: QoS,
     /// Whether it counts against the server's Receive Maximum. A duplicate, or a PUBLISH that `refuse` rejects, does not.
     counted: bool,
+    /// Whether it is of QoS 2 and has the DUP flag.
+    is_retry: bool,
     pub(crate) asked_at: Instant,
 }
 
@@ -134,10 +136,12 @@ impl Established {
         }
         let ticket = match publish.packet_id {
             None => None,
-            Some(packet_id) => match self.open(packet_id, publish.qos, now, outputs)? {
-                Some(ticket) => Some(ticket),
-                None => return Ok(()),
-            },
+            Some(packet_id) => {
+                match self.open(packet_id, publish.qos, publish.dup, now, outputs)? {
+                    Some(ticket) => Some(ticket),
+                    None => return Ok(()),
+                }
+            }
         };
         // [MQTT-3.3.1-3], [MQTT-3.3.1-3 v3.1.1]: the DUP flag is not propagated to subscribers.
         let message = Message {
@@ -206,6 +210,7 @@ impl Established {
             packet_id,
             qos,
             counted: false,
+            is_retry: false,
             asked_at: now,
         };
         self.publishes.push_answered(publish, Err(refused));
@@ -226,7 +231,7 @@ impl Established {
         self.keep_alive.heard(now);
         let ticket = match packet_id {
             None => None,
-            Some(packet_id) => match self.open(packet_id, qos, now, outputs)? {
+            Some(packet_id) => match self.open(packet_id, qos, false, now, outputs)? {
                 Some(ticket) => Some(ticket),
                 None => return Ok(()),
             },
@@ -245,6 +250,7 @@ impl Established {
         &mut self,
         packet_id: PacketId,
         qos: QoS,
+        dup: bool,
         now: Instant,
         outputs: &mut VecDeque<Output>,
     ) -> Result<Option<Ticket>, CloseCause> {
@@ -252,6 +258,7 @@ impl Established {
             packet_id,
             qos,
             counted: false,
+            is_retry: dup && qos == QoS::ExactlyOnce,
             asked_at: now,
         };
         if qos == QoS::ExactlyOnce {
@@ -328,6 +335,27 @@ impl Established {
             }
         }
         self.acknowledge(outputs)
+    }
+
+    /// Handles [`Answer::PublishUnavailable`](crate::Answer::PublishUnavailable).
+    pub(crate) fn handle_unavailable(
+        &mut self,
+        number: u32,
+        why: Text,
+        outputs: &mut VecDeque<Output>,
+    ) -> Result<(), CloseCause> {
+        if self
+            .publishes
+            .question(number)
+            .is_some_and(|it| it.is_retry)
+        {
+            return Err(CloseCause::Unanswered);
+        }
+        let refused = Refused {
+            detail: Some(why),
+            ..ReasonCode::ImplementationSpecificError.into()
+        };
+        self.handle_published(number, Err(refused), outputs)
     }
 
     /// Sends acknowledgements in the order of their PUBLISH packets, up to the first that is still pending [MQTT-4.6.0-2], [MQTT-4.6.0-3],

@@ -145,6 +145,7 @@ async fn erase(
 }
 
 async fn erase_all(state: SharedState, user: String, params: Params) -> Result<Erased, ApiError> {
+    state.formed_cluster()?.outages.check_all()?;
     // Before connections are closed: with some of them their session ends, too.
     let mut clients = sessions(&state, &user).await?;
     if let (true, Ok(user)) = (params.messages, Text::try_from(user.as_str())) {

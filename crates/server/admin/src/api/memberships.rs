@@ -339,7 +339,7 @@ async fn apply(
     }
     let outcomes = cluster.memberships.change(changes, CONFIRMED_WITHIN).await;
     let outcomes = outcomes.map_err(|error| match error {
-        magpie_cluster::Error::Refused(_) => error.into(),
+        magpie_cluster::Error::Refused(_) | magpie_cluster::Error::Unavailable(_) => error.into(),
         error => {
             magpie_metrics::MEMBERSHIP_REQUESTS_UNCONFIRMED_TOTAL.increment(1);
             ApiError::unavailable(&format!("{error}; repeat the request"))

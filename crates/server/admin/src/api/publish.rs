@@ -473,7 +473,9 @@ fn text(value: String, field: &str) -> Result<Text, ApiError> {
 impl From<NotPublished> for ApiError {
     fn from(why: NotPublished) -> Self {
         let status = match why {
-            NotPublished::NoLeader | NotPublished::Unknown => StatusCode::SERVICE_UNAVAILABLE,
+            NotPublished::NoLeader | NotPublished::Unavailable(_) | NotPublished::Unknown => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
             NotPublished::NoRoom | NotPublished::Full => StatusCode::INSUFFICIENT_STORAGE,
             NotPublished::KeyInUse => StatusCode::CONFLICT,
             NotPublished::KeyUnknown => StatusCode::BAD_REQUEST,

@@ -85,6 +85,9 @@ pub struct Status {
     pub foreign_seeds: Vec<ForeignSeed>,
     /// The partitions with fewer replicas than the replication factor and the members allow. A replica counts once it has copied its history, and while its member is down.
     pub under_replicated_partitions: Vec<u16>,
+    /// The partitions that have lost their majority. The requests that need them fail at once.
+    #[serde(default)]
+    pub unavailable_partitions: Vec<u16>,
     /// By node name, the partitions whose history that node is still copying.
     pub missing_history: BTreeMap<String, Vec<u16>>,
     /// Whether a replica on this node awaits history from a backup.
@@ -291,6 +294,7 @@ fn of_this_node(state: &state::State) -> Result<Status, ApiError> {
         },
         foreign_seeds: status.foreign_seeds,
         under_replicated_partitions: status.under_replicated,
+        unavailable_partitions: status.unavailable,
         missing_history: status.missing_history,
         awaits_history: cluster.history.is_awaited(),
         missing: None,

@@ -145,6 +145,7 @@ fn report(status: &Status) {
     let broken = status.members.iter().filter(|it| it.broken_link.is_some());
     metrics::LINKS_BROKEN.set(broken.count() as f64);
     metrics::FOREIGN_SEEDS.set(status.foreign_seeds.len() as f64);
+    metrics::PARTITIONS_UNAVAILABLE.set(status.unavailable.len() as f64);
     metrics::PARTITIONS_UNDER_REPLICATED.set(status.under_replicated.len() as f64);
     let with_secret = |wanted| {
         let members = status.members.iter();
@@ -242,6 +243,13 @@ fn report(status: &Status) {
                 .with(name())
                 .absolute(holds.retained_not_kept);
             metrics::MESSAGE_KEYS.with(name()).set(led(holds.keys));
+            metrics::OUTBOX_USED_RATIO
+                .with(name())
+                .set(if group.leading {
+                    holds.outbox_used
+                } else {
+                    0.0
+                });
             metrics::OUTBOX_BYTES.with(name()).set(if group.leading {
                 holds.outbox_bytes as f64
             } else {

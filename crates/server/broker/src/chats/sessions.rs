@@ -332,5 +332,5 @@ async fn passed(
         cluster.subscriptions.passed(partitions, watch),
         cluster.subscriptions.routed(watch)
     );
-    ends(partitions, indexes)
+    ends(cluster, partitions, indexes)
 }

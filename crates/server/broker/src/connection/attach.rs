@@ -20,14 +20,14 @@ use super::Driver;
 use crate::auth::credentials::client_key;
 use crate::auth::reserved_topics::bridge_of;
 use crate::handle::ConnectInfo;
-use crate::mailbox::AttachResult;
+use crate::mailbox::{AttachRefusal, AttachResult};
 use crate::memory::Action;
 use crate::operator::shedding::Intake;
 use crate::publish::Publisher;
 use crate::publish::check::{objection_to_will, refusal_of_will};
 use crate::sessions::attach;
 use crate::sessions::persistent::{LossReport, PersistentSession};
-use crate::{clock, subscribe, task};
+use crate::{clock, subscribe, task, unavailable};
 
 /// The cache of subscriber lookups is small, because a client publishes to few topics at a time.
 const CACHE: CacheLimits = CacheLimits {
@@ -174,13 +174,13 @@ impl Driver {
     pub(super) fn attached(
         &mut self,
         ticket: Ticket,
-        result: Result<Box<AttachResult>, ReasonCode>,
+        result: Result<Box<AttachResult>, AttachRefusal>,
         now: Instant,
     ) {
         let mut outcome = match result {
             Ok(outcome) => *outcome,
-            Err(reason) => {
-                let refused = Answer::AttachRefused(reason);
+            Err((reason, outage)) => {
+                let refused = unavailable::explain(Answer::AttachRefused(reason), outage);
                 return self.session.handle_answer(ticket, refused, now);
             }
         };

@@ -61,6 +61,10 @@ impl Driver {
         (OpenMark { ticket, reply, .. }, result): (OpenMark, Result<Marked, Failure>),
     ) {
         let answer = match &result {
+            Err(Failure {
+                outage: Some(partition),
+                ..
+            }) => crate::unavailable::refuse_publish(*partition),
             Err(failure) if failure.code == Code::Unavailable => Answer::PublishUnknown,
             _ => Answer::Published(Ok(ReasonCode::Success)),
         };

@@ -19,6 +19,7 @@ use crate::publish::check::{Check, Checked, replaced};
 use crate::publish::refusal::{Cause, Refusal};
 use crate::publish::scheduled;
 use crate::publish::{Outgoing, Purpose};
+use crate::unavailable;
 
 impl Driver {
     /// Releases the messages whose turn has come. Returns whether that made progress.
@@ -148,6 +149,7 @@ impl Publishing<'_> {
             "an allowed message follows a refused one",
             is_held_back && matches!(checked, None | Some(Checked::Allowed { .. }))
         );
+        let cluster = &self.node.cluster;
         let answer = match checked {
             Some(Checked::Repeated(partition, position)) => {
                 self.publisher.note_repeated(outgoing.packet_id, partition);
@@ -155,6 +157,21 @@ impl Publishing<'_> {
                     partition: partition.0,
                     position: position.0,
                 }
+            }
+            Some(
+                Checked::Unknown
+                | Checked::Refused(Refusal {
+                    cause: Cause::Unavailable,
+                    ..
+                }),
+            ) if cluster
+                .outages
+                .contains(cluster.partition_of(&outgoing.message.topic)) =>
+            {
+                if outgoing.ticket.is_some() && (!is_v5 || order.is_some()) {
+                    self.publisher.hold_back();
+                }
+                unavailable::refuse_publish(cluster.partition_of(&outgoing.message.topic))
             }
             Some(Checked::Unknown) => {
                 self.publisher.hold_back();

@@ -6,16 +6,18 @@
 use std::time::Instant;
 
 use magpie_audit::What;
+use magpie_cluster::Submitted;
 use magpie_codec::ReasonCode;
 use magpie_failpoint::fail_point;
 use magpie_inbox::{self as inbox, Gap, QueueLock};
 use magpie_session::{Answer, Eviction, Subscription, Ticket};
+use magpie_state::PartitionId;
 
 use super::Driver;
 use crate::auth::credentials::explain;
 use crate::mailbox::{MailboxEvent, Resumed};
 use crate::subscribe::{Authorized, Next};
-use crate::{clock, publish};
+use crate::{clock, publish, unavailable};
 
 impl Driver {
     /// Handles one event, and executes the session's resulting outputs.
@@ -27,6 +29,13 @@ impl Driver {
                 submitted,
             } => {
                 fail_point!("answer.published", self.handle.about());
+                if matches!(submitted, Submitted::Unavailable)
+                    && !self.session.version().has_properties()
+                    && let Some(publisher) = self.ensure_publisher()
+                {
+                    // The client will send these messages again, so no later one may overtake them.
+                    publisher.hold_back();
+                }
                 for (ordinal, ticket) in (0..).zip(tickets) {
                     match publish::ack_for_submission(&submitted, partition, ordinal) {
                         Some(answer) => self.published(ticket, answer, now),
@@ -129,21 +138,27 @@ impl Driver {
                         self.session.handle_answer(ticket, answer.into(), now);
                     }
                 }
+                Err(Eviction::Busy) => {
+                    unavailable::close(self.session_outage(), &mut self.session, now)
+                }
                 Err(why) => self.session.handle_close(why, now),
             },
-            MailboxEvent::Released {
-                ticket,
-                is_released,
-            } => {
-                if is_released {
+            MailboxEvent::Released { ticket, result } => match result {
+                Ok(()) => {
                     fail_point!("answer.released", self.handle.about());
                     self.session.handle_answer(ticket, Answer::Released, now);
-                } else {
-                    self.session.handle_close(Eviction::Busy, now);
                 }
-            }
+                Err(outage) => unavailable::close(outage, &mut self.session, now),
+            },
         }
         self.drain(now);
+    }
+
+    /// The partition of the client's persistent session, if it is unavailable.
+    fn session_outage(&self) -> Option<PartitionId> {
+        let cluster = &self.node.cluster;
+        let partition = cluster.session_partition(&self.persistent.as_ref()?.client);
+        cluster.outages.contains(partition).then_some(partition)
     }
 
     fn published(&mut self, ticket: Ticket, answer: Answer, now: Instant) {
@@ -170,7 +185,7 @@ impl Driver {
         let context = self.node.subscribe_context(&self.handle, Some(persistent));
         resumed.settle(context, session);
         let mailbox = &self.handle.mailbox;
-        mailbox.with_queue(|queue| queue.activate(&resumed.offered));
+        mailbox.with_queue(|queue| queue.activate_except(&resumed.offered, &resumed.unavailable));
     }
 
     pub(super) fn advance_subscribing(&mut self, now: Instant) {
@@ -244,7 +259,10 @@ impl Driver {
             // CONNACK waits for the subscriptions that come with the client's credentials.
             Next::Answers(..) if self.has_given_up(now) => self.session.handle_disconnected(now),
             Next::Answers(answers, retained) => {
-                for (ticket, answer) in answers {
+                for (ticket, mut answer) in answers {
+                    if is_failed_unsubscribe(&answer) {
+                        answer = unavailable::explain(answer, self.session_outage());
+                    }
                     self.session.handle_answer(ticket, answer, now);
                 }
                 self.inbox.handle_retained(&*self.handle.mailbox, retained);
@@ -259,7 +277,7 @@ impl Driver {
             }
             Next::Noted => {}
             Next::TakenOver => self.session.handle_close(Eviction::TakenOver, now),
-            Next::Unknown => self.session.handle_close(Eviction::Busy, now),
+            Next::Unknown => unavailable::close(self.session_outage(), &mut self.session, now),
         }
     }
 }

@@ -44,6 +44,9 @@ pub struct Failure {
     /// The field of the request that is wrong.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub field: Option<&'static str>,
+    /// The unavailable partition, if that is the cause.
+    #[serde(skip)]
+    pub(crate) outage: Option<PartitionId>,
 }
 
 /// The kinds of [`Failure`].
@@ -166,7 +169,10 @@ impl Reader {
 }
 
 pub(crate) fn unavailable(error: Error) -> Failure {
-    Failure::new(Code::Unavailable, error.to_string())
+    Failure {
+        outage: error.outage(),
+        ..Failure::new(Code::Unavailable, error.to_string())
+    }
 }
 
 /// Parses Unix time in milliseconds, or an RFC 3339 time with any offset.
@@ -192,6 +198,7 @@ impl Failure {
             error: error.into(),
             code,
             field: None,
+            outage: None,
         }
     }
 

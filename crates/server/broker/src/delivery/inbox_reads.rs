@@ -8,9 +8,11 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use magpie_cluster::{Cluster, Error, Fetch, Fetched};
-use magpie_inbox::{LogRead, Origin, Page, ReadRequest, ReadResult, Resends, RetainedRead};
-use magpie_state::ClientId;
+use magpie_inbox::{
+    LogRead, Origin, Page, QueueLock, ReadRequest, ReadResult, Resends, RetainedRead,
+};
 use magpie_state::partition::StoredSession;
+use magpie_state::{ClientId, PartitionId};
 use magpie_task::Backoff;
 use tracing::debug;
 
@@ -18,6 +20,7 @@ use crate::clock;
 use crate::handle::Handle;
 use crate::mailbox::MailboxEvent;
 use crate::memory::Memory;
+use crate::registry::Registry;
 
 /// The most pages of retained messages to search for an unacknowledged copy.
 const PAGES_SEARCHED: usize = 4;
@@ -42,6 +45,10 @@ pub(crate) async fn answer(
             // The inbox reads one lane at a time, so an unavailable partition must not be waited for.
             let fetching = cluster.queued.try_fetch(read.partition, &fetch);
             let fetched = memory.read(Box::pin(fetching), fetched_bytes).await;
+            if let Err(Error::Unavailable(partition)) = fetched {
+                park(&cluster, &handle, partition);
+                return handle.notify(MailboxEvent::Read(Box::new(ReadResult::Log(read, None))));
+            }
             let page = or_pause(fetched).await.map(page);
             let is_behind = |page: &Page| page.upto <= read.after && read.after < read.expected;
             if page.as_ref().is_some_and(is_behind) {
@@ -62,6 +69,28 @@ pub(crate) async fn answer(
     };
     // A closed connection loses nothing here: its session only advances by messages that it takes.
     handle.notify(MailboxEvent::Read(Box::new(answer)));
+}
+
+/// Keeps the inbox from polling an unavailable partition.
+fn park(cluster: &Cluster, handle: &Handle, partition: PartitionId) {
+    magpie_failpoint::case!("a lane waits for its partition");
+    handle.mailbox.with_queue(|queue| {
+        // The check is under the lock, or `unpark_all` could come between it and the parking.
+        if cluster.outages.contains(partition) {
+            queue.park(partition);
+        }
+    });
+}
+
+/// Lets all inboxes read again whenever a partition has returned, until the node stops.
+pub(crate) async fn unpark_all(cluster: Cluster, registry: Arc<Registry>) {
+    let mut seen = 0;
+    while cluster.outages.until_recovery(seen).await {
+        seen = cluster.outages.recoveries();
+        registry.visit(|handle, wakes| {
+            handle.mailbox.offer(wakes, |queue, _| queue.unpark());
+        });
+    }
 }
 
 /// Waits until the retained messages of a SUBSCRIBE are stored, and skips the partitions that have

@@ -17,7 +17,6 @@ use magpie_cluster::{AssignedMessage, Cluster, Error};
 use magpie_codec::{SubscriptionOptions, TopicFilter};
 use magpie_inbox::{AssignmentId, Now, Offered, Origin, QueueLock};
 use magpie_state::{ClientId, Epoch, JoinId, PartitionId, Position, Record};
-use magpie_task::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -522,9 +521,11 @@ async fn settle(cluster: &Cluster, client: &ClientId, epoch: Epoch, deliveries: 
     loop {
         match cluster.sessions.commit(client, record.clone()).await {
             Ok(_) | Err(Error::Stopping) => return,
-            Err(error) => debug!(%client, %error, "settling shared deliveries failed, retrying"),
+            Err(error) => {
+                debug!(%client, %error, "settling shared deliveries failed, retrying");
+                cluster.outages.pause_after(&error).await;
+            }
         }
-        Backoff::Background.pause().await;
     }
 }
 

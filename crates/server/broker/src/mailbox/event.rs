@@ -52,7 +52,7 @@ pub(crate) enum MailboxEvent {
     /// The result of the attach.
     Attached {
         ticket: Ticket,
-        result: Result<Box<AttachResult>, ReasonCode>,
+        result: Result<Box<AttachResult>, AttachRefusal>,
     },
     /// The result of watching each filter of a SUBSCRIBE, in the packet's order.
     Watched { number: u32, watched: Vec<Watched> },
@@ -72,9 +72,16 @@ pub(crate) enum MailboxEvent {
         answer: Stored,
         is_stored: Result<(), Eviction>,
     },
-    /// The result of releasing an inbound QoS 2 packet id. If `is_released` is false, the outcome is unknown.
-    Released { ticket: Ticket, is_released: bool },
+    /// The result of releasing an inbound QoS 2 packet id. After an error, the outcome is unknown. The error is the unavailable
+    /// partition, if that is the cause.
+    Released {
+        ticket: Ticket,
+        result: Result<(), Option<PartitionId>>,
+    },
 }
+
+/// The Reason Code of a refused attach, and the unavailable partition if that is the cause.
+pub(crate) type AttachRefusal = (ReasonCode, Option<PartitionId>);
 
 /// The current topic memberships of a connection's user.
 #[derive(Debug)]
@@ -145,6 +152,8 @@ impl Settled {
 pub(crate) struct Resumed {
     /// For each partition, the position above which everything is offered.
     pub(crate) offered: Vec<(PartitionId, Position)>,
+    /// The partitions that a later event confirms.
+    pub(crate) unavailable: Vec<PartitionId>,
     /// Share groups that were joined.
     pub(crate) joined: Vec<TopicFilter>,
 }

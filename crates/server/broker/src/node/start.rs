@@ -20,7 +20,7 @@ use crate::delivery::history::Reader;
 use crate::delivery::progress::{self, ProgressTracker};
 use crate::delivery::share_groups::ShareGroups;
 use crate::delivery::subscribers::Subscribers;
-use crate::delivery::tail;
+use crate::delivery::{inbox_reads, tail};
 use crate::limits::closing_turns::ClosingTurns;
 use crate::limits::dropped_publishes::DroppedPublishes;
 use crate::limits::over_limit::Resends;
@@ -122,6 +122,7 @@ pub(super) fn spawn_tasks(
         let tail = shared.cluster.subscriptions.take_tail(partition);
         task::spawn(tail::run(tail, cluster(), clients()));
     }
+    task::spawn(inbox_reads::unpark_all(cluster(), registry()));
     let watches = || Arc::clone(&shared.chats.watches);
     for queue in events {
         task::spawn(cluster_events::run(queue, cluster(), clients(), watches()));

@@ -7,7 +7,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
-use magpie_cluster::{Cluster, Exception, Submitted};
+use magpie_cluster::{Cluster, Error, Exception, Submitted};
 use magpie_codec::{Message, MessageId, QoS, ReasonCode, Text};
 use magpie_router::CacheLimits;
 use magpie_session::{Answer, Ticket};
@@ -61,6 +61,9 @@ pub enum NotPublished {
     /// The partition has no leader. The message was neither stored nor delivered.
     #[error("the topic's partition has no leader: retry")]
     NoLeader,
+    /// The partition has no majority. The message was not stored.
+    #[error("{}", Error::Unavailable(*.0))]
+    Unavailable(PartitionId),
     /// The message may have been stored. A retry without an idempotency key can deliver it twice.
     #[error(
         "the topic's partition did not respond: the message may have been published, so retry with the same idempotency key"
@@ -230,6 +233,10 @@ async fn prepare(
     let Some(claim) = Claim::of(cluster, &outgoing).transpose()? else {
         return Ok(Prepared::Publish(outgoing));
     };
+    let partition = cluster.partition_of(&outgoing.message.topic);
+    if cluster.outages.contains(partition) {
+        return Err(NotPublished::Unavailable(partition));
+    }
     let verifying = Box::pin(claim.verify(checker, &outgoing.message, Editor::Backend));
     let checked = match verifying.await {
         Ok(Some(verified)) => {
@@ -294,6 +301,7 @@ fn with_detail(
             Ok(_) | Err(_) => NotPublished::Unknown,
         },
         Submitted::NotProposed => NotPublished::NoLeader,
+        Submitted::Unavailable => NotPublished::Unavailable(partition),
         Submitted::NoRoom => NotPublished::NoRoom,
         Submitted::Unknown => NotPublished::Unknown,
     };

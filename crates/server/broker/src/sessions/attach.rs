@@ -22,7 +22,7 @@ use tracing::debug;
 use crate::chats::sessions as memberships;
 use crate::delivery::inbox_reads;
 use crate::handle::Handle;
-use crate::mailbox::{AttachResult, MailboxEvent};
+use crate::mailbox::{AttachRefusal, AttachResult, MailboxEvent};
 use crate::sessions::{Sessions, connection_events, discards, suspension};
 use crate::subscribe::replay;
 use crate::task;
@@ -53,7 +53,7 @@ pub(crate) async fn run(
     }
     if will_needs_membership {
         let reason = match memberships::allows_will(&sessions, &handle, &attach).await {
-            Ok(is_allowed) => (!is_allowed).then_some(ReasonCode::NotAuthorized),
+            Ok(is_allowed) => (!is_allowed).then_some((ReasonCode::NotAuthorized, None)),
             Err(error) => Some(refusal(&error)),
         };
         if let Some(result) = reason.map(Err) {
@@ -69,7 +69,7 @@ pub(crate) async fn run(
             let why = "the publish check does not allow it";
             let topic = Some(stored.will.topic.as_str());
             sessions.access.refused(What::Will, why, &handle, topic);
-            let result = Err(reason);
+            let result = Err((reason, None));
             return handle.notify(MailboxEvent::Attached { ticket, result });
         }
     }
@@ -230,12 +230,13 @@ pub(crate) fn undo(cluster: &Cluster, client: &ClientId, event: MailboxEvent) {
     }
 }
 
-fn refusal(error: &Error) -> ReasonCode {
+fn refusal(error: &Error) -> AttachRefusal {
     debug!(%error, "attach refused");
-    match error {
+    let reason = match error {
         Error::Full(_) => ReasonCode::QuotaExceeded,
         // This applies regardless of Clean Start. MQTT 3.1.1 clients get return code 5.
         Error::Foreign => ReasonCode::NotAuthorized,
         _ => ReasonCode::ServerUnavailable,
-    }
+    };
+    (reason, error.outage())
 }

@@ -10,7 +10,6 @@ use magpie_cluster::{Cluster, Error, Submitted};
 use magpie_codec::PacketId;
 use magpie_session::{Answer, Eviction, Session, Ticket};
 use magpie_state::{Binding, ClientId, Epoch, LossRecord, NOWHERE, PartitionId, Position, Record};
-use magpie_task::Backoff;
 
 use crate::handle::Handle;
 use crate::mailbox::{MailboxEvent, Stored};
@@ -138,10 +137,11 @@ impl PersistentSession {
     fn commit_in_background(&self, cluster: &Cluster, record: Record) {
         let (cluster, client) = (cluster.clone(), self.client.clone());
         task::spawn(async move {
-            while let Err(Error::NotProposed(_) | Error::Unknown(_)) =
-                cluster.sessions.commit(&client, record.clone()).await
+            while let Err(
+                error @ (Error::NotProposed(_) | Error::Unavailable(_) | Error::Unknown(_)),
+            ) = cluster.sessions.commit(&client, record.clone()).await
             {
-                Backoff::Background.pause().await;
+                cluster.outages.pause_after(&error).await;
             }
         });
     }
@@ -235,7 +235,7 @@ impl PersistentSession {
             };
             handle.notify(MailboxEvent::Released {
                 ticket,
-                is_released: released.is_ok(),
+                result: released.map_err(|it| it.outage()),
             });
         }
     }
@@ -258,7 +258,10 @@ fn is_stored(submitted: &Submitted) -> Result<(), Eviction> {
     match submitted {
         Submitted::Committed(committed) if committed.is_whole() => Ok(()),
         Submitted::Committed(_) => Err(Eviction::TakenOver),
-        Submitted::NotProposed | Submitted::NoRoom | Submitted::Unknown => Err(Eviction::Busy),
+        Submitted::NotProposed
+        | Submitted::Unavailable
+        | Submitted::NoRoom
+        | Submitted::Unknown => Err(Eviction::Busy),
     }
 }
 

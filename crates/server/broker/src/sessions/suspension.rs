@@ -323,7 +323,7 @@ pub(crate) async fn current_positions(
         .subscriptions
         .passed(&partitions, Watch::default())
         .await;
-    ends(&partitions, passed)
+    ends(cluster, &partitions, passed)
 }
 
 async fn commit_all(

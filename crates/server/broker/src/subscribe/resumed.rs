@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use futures::future;
-use magpie_cluster::{Cluster, Watch};
+use magpie_cluster::{Cluster, Error, Watch};
 use magpie_session::{Eviction, Session, Subscription};
-use magpie_state::Position;
+use magpie_state::{PartitionId, Position};
 use magpie_task::Backoff;
 use tracing::debug;
 
@@ -78,6 +78,7 @@ pub(crate) fn resume(
     ));
 }
 
+/// Activates the subscriptions in the available partitions, and in the others when they return.
 async fn offer(
     cluster: Cluster,
     shares: Arc<ShareGroups>,
@@ -85,38 +86,84 @@ async fn offer(
     filters: Vec<FilterToWatch>,
     watch: Watch,
 ) {
-    let plain = filters.iter().map(|(filter, _)| filter);
-    let concerned = concerned(&cluster, plain.filter(|filter| !filter.is_shared()));
-    let offered = async {
-        loop {
-            let passed = cluster.subscriptions.passed(&concerned, watch).await;
-            let passed: Option<Vec<u64>> = passed.into_iter().collect();
-            match passed {
-                Some(passed) => break passed,
-                None if handle.mailbox.is_closed() => break Vec::new(),
-                None => Backoff::Background.pause().await,
+    let (mut shared, plain): (Vec<_>, Vec<_>) =
+        filters.into_iter().partition(|it| it.0.is_shared());
+    let mut partitions = concerned(&cluster, plain.iter().map(|it| &it.0));
+    drop(plain);
+    loop {
+        let recoveries = cluster.outages.recoveries();
+        let joins = shared.iter().map(|it| join(&shares, &handle, it));
+        let (offered, are_complete) = tokio::join!(
+            offered(&cluster, &handle, &partitions, watch),
+            future::join_all(joins)
+        );
+        partitions.retain(|it| offered.binary_search_by_key(it, |it| it.0).is_err());
+        let resumed = Box::new(Resumed {
+            offered,
+            unavailable: partitions.clone(),
+            joined: shared.iter().map(|it| it.0.clone()).collect(),
+        });
+        if let Err(MailboxEvent::Resumed(resumed)) =
+            handle.mailbox.post(MailboxEvent::Resumed(resumed))
+        {
+            for filter in &resumed.joined {
+                shares.member_closed_late(&handle, filter);
             }
+            return;
         }
-    };
-    let shared = filters.iter().filter(|(filter, _)| filter.is_shared());
-    let joined = shared.map(async |(filter, options)| {
-        while shares.join(&handle, filter, *options).await.is_err() && !handle.mailbox.is_closed() {
-            Backoff::Background.pause().await;
+        let mut are_complete = are_complete.into_iter();
+        shared.retain(|_| are_complete.next() == Some(false));
+        if partitions.is_empty() && shared.is_empty() {
+            return;
         }
-        filter.clone()
-    });
-    let (offered, joined) = tokio::join!(offered, future::join_all(joined));
-    let offered = concerned.into_iter().zip(offered);
-    let resumed = Box::new(Resumed {
-        offered: offered
-            .map(|(partition, index)| (partition, Position::end_of(index)))
-            .collect(),
-        joined,
-    });
-    if let Err(MailboxEvent::Resumed(resumed)) = handle.mailbox.post(MailboxEvent::Resumed(resumed))
-    {
-        for filter in &resumed.joined {
-            shares.member_closed_late(&handle, filter);
+        magpie_failpoint::case!("a session resumes without a partition");
+        if !until_recovery(&cluster, &handle, recoveries).await {
+            return;
         }
     }
+}
+
+/// For each available one of the ascending `partitions`, the position above which its tail offers everything.
+async fn offered(
+    cluster: &Cluster,
+    handle: &Handle,
+    partitions: &[PartitionId],
+    watch: Watch,
+) -> Vec<(PartitionId, Position)> {
+    loop {
+        let passed = cluster.subscriptions.passed(partitions, watch).await;
+        let all = || partitions.iter().copied().zip(&passed);
+        let is_complete = all().all(|(of, index)| index.is_some() || cluster.outages.contains(of));
+        if is_complete || handle.mailbox.is_closed() {
+            let ends = all().filter_map(|(of, index)| Some((of, Position::end_of((*index)?))));
+            return ends.collect();
+        }
+        Backoff::Background.pause().await;
+    }
+}
+
+/// Joins a share group in the available partitions. Returns false if some are unavailable.
+async fn join(
+    shares: &ShareGroups,
+    handle: &Arc<Handle>,
+    (filter, options): &FilterToWatch,
+) -> bool {
+    loop {
+        match shares.join(handle, filter, *options).await {
+            Err(Error::Unavailable(_)) => return false,
+            Err(_) if !handle.mailbox.is_closed() => Backoff::Background.pause().await,
+            Ok(()) | Err(_) => return true,
+        }
+    }
+}
+
+/// Returns false if the connection closes first, or the node stops.
+async fn until_recovery(cluster: &Cluster, handle: &Handle, seen: u64) -> bool {
+    while !handle.mailbox.is_closed() {
+        let recovery = cluster.outages.until_recovery(seen);
+        if let Ok(has_recovered) = tokio::time::timeout(Backoff::Rare.first(), recovery).await {
+            return has_recovered && !handle.mailbox.is_closed();
+        }
+    }
+    false
 }

@@ -5,6 +5,10 @@ use std::collections::HashSet;
 
 use magpie_codec::{ReasonCode, TopicFilter};
 use magpie_session::{Answer, Subscription, Ticket};
+use magpie_state::PartitionId;
+
+use super::SubscribeContext;
+use crate::unavailable;
 
 /// SUBSCRIBE packets that share one write to the table, one read of retained messages and one
 /// commit. The session's limit on pending bytes bounds them.
@@ -64,18 +68,40 @@ impl Round {
     }
 
     /// The answer to each packet, given the reason code of each subscription.
-    pub(super) fn into_answers(self, reasons: Vec<ReasonCode>) -> Vec<(Ticket, Answer)> {
+    pub(super) fn into_answers(
+        self,
+        reasons: Vec<ReasonCode>,
+        context: SubscribeContext<'_>,
+    ) -> Vec<(Ticket, Answer)> {
         magpie_failpoint::case!("SUBSCRIBE packets share a round", self.packets.len() > 1);
-        let mut reasons = reasons.into_iter();
+        let mut reasons = reasons.into_iter().zip(&self.subscriptions);
         let answer = |packet: Packet| {
             let mut denied = packet.denied.into_iter().peekable();
-            let reason = |at| match denied.next_if_eq(&at) {
-                Some(_) => Some(ReasonCode::NotAuthorized),
-                None => reasons.next(),
+            let mut outage = None;
+            let reason = |at| {
+                if denied.next_if_eq(&at).is_some() {
+                    return Some(ReasonCode::NotAuthorized);
+                }
+                let (reason, subscription) = reasons.next()?;
+                if reason == ReasonCode::UnspecifiedError && outage.is_none() {
+                    outage = outage_of(&subscription.filter, context);
+                }
+                Some(reason)
             };
             let reasons = (0..packet.filters).filter_map(reason).collect();
-            (packet.ticket, Answer::Subscribed(reasons))
+            (
+                packet.ticket,
+                unavailable::explain(Answer::Subscribed(reasons), outage),
+            )
         };
         self.packets.into_iter().map(answer).collect()
     }
+}
+
+/// An unavailable partition that a subscription to `filter` needs.
+fn outage_of(filter: &TopicFilter, context: SubscribeContext<'_>) -> Option<PartitionId> {
+    let cluster = context.cluster;
+    let of_session = context.persistent.map(|it| cluster.session_partition(it.0));
+    let mut needed = of_session.into_iter().chain(cluster.partitions_of(filter));
+    needed.find(|it| cluster.outages.contains(*it))
 }

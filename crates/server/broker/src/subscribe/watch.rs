@@ -200,13 +200,16 @@ pub(crate) fn concerned<'a>(
 
 /// Pairs each partition with the end of the log entry that its tail has passed. Fails if a partition did not respond.
 pub(crate) fn ends(
+    cluster: &Cluster,
     partitions: &[PartitionId],
     passed: Vec<Option<u64>>,
 ) -> Result<Vec<(PartitionId, Position)>, Error> {
-    let no_leader = || Error::NotProposed("a partition has no leader with a quorum");
-    let ends = partitions.iter().zip(passed);
-    ends.map(|(partition, index)| Ok((*partition, Position::end_of(index.ok_or_else(no_leader)?))))
-        .collect()
+    let end = |(partition, index): (&PartitionId, Option<u64>)| {
+        let why = "a partition has no leader with a quorum";
+        let index = index.ok_or_else(|| cluster.outages.explain(*partition, why))?;
+        Ok((*partition, Position::end_of(index)))
+    };
+    partitions.iter().zip(passed).map(end).collect()
 }
 
 /// Releases the watches and share groups of a closed connection. A persistent session that is subscribed keeps its membership.

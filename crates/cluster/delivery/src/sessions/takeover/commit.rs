@@ -134,6 +134,7 @@ impl Takeover {
                 },
             },
             Done::NotProposed => Err(Error::NotProposed("the client's partition has no leader")),
+            Done::Unavailable(partition) => Err(Error::Unavailable(partition)),
             Done::Unknown => Err(Error::Unknown("the client's partition did not answer")),
         }
     }

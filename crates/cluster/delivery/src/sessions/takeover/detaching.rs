@@ -10,6 +10,7 @@ use std::time::Duration;
 use magpie_partitions::stream::Done;
 use magpie_partitions::{Detach, Handover};
 use magpie_state::{ClientId, Epoch, Record};
+use magpie_task::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
@@ -144,11 +145,14 @@ impl Takeover {
         self.inner.partitions.config.for_call(KEPT_FOR)
     }
 
-    /// Returns when every detach so far is committed.
+    /// Returns when every detach so far is committed, apart from those in unavailable partitions.
     pub(crate) async fn detached(&self) {
         let mut under_way = self.inner.detaching.under_way.subscribe();
-        // The sender lives in `self`.
-        let _ = under_way.wait_for(HashMap::is_empty).await;
+        let outages = self.inner.partitions.outages();
+        let is_stuck = |client: &ClientId| outages.contains(self.partition_of(client));
+        while !under_way.borrow_and_update().keys().all(is_stuck) {
+            let _ = tokio::time::timeout(Backoff::Background.first(), under_way.changed()).await;
+        }
     }
 
     /// Detaches a closed connection, in the background.
@@ -181,6 +185,12 @@ impl Takeover {
             loop {
                 match takeover.stream_of(&client).commit(&records).await {
                     Ok(Done::Taken { .. }) | Err(_) => break,
+                    Ok(Done::Unavailable(partition)) => {
+                        let outages = takeover.inner.partitions.outages();
+                        outages.until_available(partition).await;
+                        // The wait also ends when the node stops, before its stream does.
+                        tokio::task::yield_now().await;
+                    }
                     // Retrying is harmless: a detach never removes a newer attachment.
                     Ok(Done::NotProposed | Done::Unknown) => {
                         tokio::time::sleep(REPEAT_AFTER).await;

@@ -50,7 +50,7 @@ impl Takeover {
         let here = || self.load_here(client, epoch, LOCAL_WITHIN);
         let leader = || self.load_from_leader(client, epoch);
         let too_late = Error::Unknown("loading the client's session timed out");
-        here_or_leader(context, here, leader, too_late).await
+        here_or_leader(context, self.partition_of(client), here, leader, too_late).await
     }
 
     /// Reads from the local replica. Returns `None` if there is none, if it is still being copied, or if it lags.

@@ -39,6 +39,7 @@ impl Takeover {
         let mut asked: BTreeMap<NodeId, Vec<u32>> = BTreeMap::new();
         for partition in others {
             let leader = self.inner.partitions.leaders.leader(group_of(partition));
+            let leader = leader.filter(|_| !self.inner.partitions.outages().contains(partition));
             // Without a leader, fall back to the local replica.
             let of_node = asked.entry(leader.unwrap_or(ours)).or_default();
             of_node.push(u32::from(partition.0));

@@ -55,7 +55,8 @@ impl Takeover {
     /// How long CONNACK waits for `target`. Zero if it has lacked a leader for longer than an election takes: waiting is unlikely to help.
     fn connack_wait(&self, target: PartitionId) -> Duration {
         let parts = &self.inner;
-        match parts.partitions.leaders.is_led(group_of(target)) {
+        let is_available = !parts.partitions.outages().contains(target);
+        match is_available && parts.partitions.leaders.is_led(group_of(target)) {
             // The whole attach has a deadline.
             true => FINISH_WITHIN
                 .max(parts.partitions.config.settings.get().will_wait + COMMIT_WITHIN)
@@ -78,7 +79,15 @@ impl Takeover {
             loop {
                 let mut sent = pin!(takeover.sent(batch));
                 while tokio::time::timeout(LOOK_EVERY, &mut sent).await.is_err() {
-                    stream.give_up_held(&client, takeover.inner.partitions.config.publish_deadline);
+                    let partitions = &takeover.inner.partitions;
+                    let deadline = partitions.config.publish_deadline;
+                    if partitions.outages().contains(batch.target) {
+                        // The stream refuses further messages, so there is little to check.
+                        stream.give_up_held(&client, Duration::ZERO);
+                        let available = partitions.outages().until_available(batch.target);
+                        let _ = tokio::time::timeout(deadline, available).await;
+                    }
+                    stream.give_up_held(&client, deadline);
                 }
                 match stream.release(&client, batch).await {
                     Ok(()) => return,
@@ -94,6 +103,9 @@ impl Takeover {
         let group = group_of(batch.source);
         let mut again = RetryPause::new(&parts.partitions.leaders);
         loop {
+            if !parts.partitions.outages().until_drained(batch.target).await {
+                return;
+            }
             let is_sent = match parts.partitions.leaders.leader(group) {
                 Some(leader) if leader == parts.partitions.local.node => {
                     parts.sent.wait(&parts.partitions.groups, batch).await

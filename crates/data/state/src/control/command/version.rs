@@ -26,6 +26,10 @@ impl Requirement {
         version: Version::LAST_RULE_GUARD,
         feature: "a guarded removal of a rule",
     };
+    const PARTIAL_AVAILABILITY: Self = Self {
+        version: Version::PARTIAL_AVAILABILITY,
+        feature: "marking a partition as unavailable",
+    };
     const REVOCATION_ENDS: Self = Self {
         version: Version::REVOCATION_ENDS,
         feature: "lifting a revocation",
@@ -148,6 +152,11 @@ impl ControlCommand {
             Self::Sinks(SinkChange::Add(sink)) => match sink.start {
                 SinkStart::Now | SinkStart::History { from_ms: _ } => None,
             },
+            Self::MarkUnavailable { partitions: _ }
+            | Self::LiftUnavailable {
+                marks: _,
+                confirmed: _,
+            } => Some(Requirement::PARTIAL_AVAILABILITY),
             Self::Access(change) => of_access(change),
         }
     }

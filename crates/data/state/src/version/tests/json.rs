@@ -14,6 +14,8 @@ fn control_commands_keep_their_stored_names() {
         r#"{"RecordBackup":{"started_ms":5}}"#,
         r#"{"PrepareRaise":{"to":2,"attempt":9}}"#,
         r#""CancelRaise""#,
+        r#"{"MarkUnavailable":{"partitions":[3]}}"#,
+        r#"{"LiftUnavailable":{"marks":[[3,9]],"confirmed":[[7,{"counter":3,"nonce":4}]]}}"#,
         r#"{"Raise":{"raise":{"to":2,"attempt":9},"confirmed":[7]}}"#,
     ] {
         let stored = Bytes::from(format!("\x01{json}"));
