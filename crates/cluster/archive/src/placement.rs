@@ -43,6 +43,14 @@ impl Archives for ReplicaArchives {
         })
     }
 
+    fn file_bytes(&self, partition: PartitionId) -> u64 {
+        let all = Archive::of(&self.0.groups, partition).map(|it| it.all());
+        let views = all.into_iter().flatten().map(|it| it.series.view());
+        views
+            .map(|it| it.runs().map(|run| run.bytes).sum::<u64>())
+            .sum()
+    }
+
     fn is_complete(
         &self,
         partition: PartitionId,

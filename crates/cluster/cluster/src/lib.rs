@@ -38,7 +38,7 @@ pub use backup::{Backup, BackupBase, BackupError, BackupStatus, Backups, History
 pub use erasure::Eraser;
 pub use erasure::copies::Copies;
 pub use erasure::pages::{RecordCursor, RecordPage};
-pub use erasure::requests::PendingErasures;
+pub use erasure::requests::{ErasureBacklog, PendingErasures};
 pub use magpie_archive::{
     AwaitedPartition, BlockingMessage, ErasureFilter, HISTORY_AWAITED, HISTORY_LIMIT_MAX,
     HISTORY_SELECTIONS_MAX, History, HistoryPage, HistoryRange, HistorySelection, HistoryUsage,
@@ -47,8 +47,8 @@ pub use magpie_archive::{
 };
 pub use magpie_chats::{Hurry, MembershipOutcome, TopicMemberships, WantedTexts};
 pub use magpie_control::{
-    Access, Disk, Formats, Health, Lease, Load, Loads, Members, NodeLoad, Removal, Standing,
-    StoredIdentity, history_dir,
+    Access, Disk, DownMember, Formats, Healing, Health, Lease, Load, Loads, Members, NodeLoad,
+    Rebuild, Removal, Standing, StoredIdentity, history_dir,
 };
 pub use magpie_delivery::{
     AssignedMessage, AssignmentTail, Fetch, Fetched, Forwarder, Qos0Buffers, Qos0Copies, Queued,
@@ -64,7 +64,7 @@ pub use magpie_partitions::{
     UpgradeBlocker, Watch, ZoneStatus, group_of,
 };
 pub use magpie_rpc::TlsFiles;
-pub use magpie_state::control::{SettingValues, SharedSettings};
+pub use magpie_state::control::{Obstacle, SettingValues, SharedSettings, Unplaced};
 pub use magpie_storage::holder as data_dir_holder;
 pub use magpie_task::OpaqueArc;
 pub use operator::fan_out::{NodeQueries, NodeReply, QueryError, QueryHandler};

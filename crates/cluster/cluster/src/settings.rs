@@ -27,7 +27,7 @@ pub struct SettingsStore {
 pub struct SettingsView {
     /// The values, and the files of the nodes.
     pub stored: Arc<SharedSettings>,
-    /// The nodes whose files count.
+    /// The nodes whose files count. An emptied member votes again when it returns.
     pub members: BTreeMap<NodeId, MemberState>,
     /// Whether it has everything that was committed before this node started.
     pub is_current: bool,
@@ -46,7 +46,7 @@ impl SettingsStore {
     #[must_use]
     pub fn view(&self) -> SettingsView {
         self.control.state(|state| {
-            let members = || state.members().values();
+            let members = || state.counted_members();
             SettingsView {
                 stored: Arc::clone(state.shared_settings()),
                 members: members().map(|it| (it.id, it.state)).collect(),

@@ -34,6 +34,9 @@ pub trait Archives: Send + Sync {
     /// Whether the local replica has a part of another replica's hole, or any file of history if that is `None`.
     fn can_fill(&self, partition: PartitionId, hole: Option<&Hole>) -> bool;
 
+    /// The length of the local replica's files.
+    fn file_bytes(&self, partition: PartitionId) -> u64;
+
     /// Whether the replica on `node`, or the leader if that is `None`, confirms that it has no
     /// holes and no damaged payload file. History that is awaited from a backup is a hole only
     /// with `counts_awaited`.

@@ -25,8 +25,6 @@ use crate::throttled_log::ThrottledLog;
 const LOG: &str = "magpie_cluster::control::budget";
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// A node copies replicas up to this part of its budget, which includes all that is never refused.
-const COPIED_PERCENT: u64 = 120;
 
 /// The memory for replicated state. Cheap to clone.
 #[derive(Clone)]
@@ -85,7 +83,7 @@ impl Budget {
             let needed = state.memory_use(partition);
             needed == 0
                 || uses.fold(needed, u64::saturating_add)
-                    <= usual.max(offered) / 100 * COPIED_PERCENT
+                    <= MemoryOffer::copied_bytes_max(usual.max(offered))
         })
     }
 

@@ -65,6 +65,7 @@ impl Follower {
             |now: &Incarnations| self.members.retain(&now.keys().copied().collect());
         self.control.copy_facts(incarnations, forget_former);
         self.members.observe_restarts();
+        self.members.observe_downtimes();
         self.check_own_incarnation();
     }
 

@@ -337,7 +337,8 @@ impl Formation {
             return;
         };
         let ids: BTreeSet<NodeId> = founding.members.iter().map(|member| member.id).collect();
-        let voters: BTreeSet<NodeId> = ids.iter().copied().take(voter_count(ids.len())).collect();
+        let count = voter_count(ids.len(), founding.settings.replication_factor);
+        let voters: BTreeSet<NodeId> = ids.iter().copied().take(count).collect();
         if !voters.contains(&self.node.id()) {
             return;
         }
@@ -424,7 +425,9 @@ mod tests {
 
     #[test]
     fn voters_are_odd_but_for_two_nodes() {
-        let counts: Vec<_> = (0..8).map(voter_count).collect();
-        assert_eq!(counts, [0, 1, 2, 3, 3, 5, 5, 5]);
+        let counts = |factor| Vec::from_iter((0..9).map(|it| voter_count(it, factor)));
+        assert_eq!(counts(3), [0, 1, 2, 3, 3, 5, 5, 5, 5]);
+        assert_eq!(counts(6), counts(3));
+        assert_eq!(counts(7), [0, 1, 2, 3, 3, 5, 5, 7, 7]);
     }
 }

@@ -11,7 +11,7 @@
 //! | `time` | [`Timekeeper`] | cluster time |
 //! | `budget` | [`Budget`] | the memory for replicated state |
 //! | `access`, `disk`, `formats` | [`Access`], [`Disk`], [`Formats`] | the access policy; this node's disk; upgrades of the data format, and its floor |
-//! | `placement` | [`Removal`] | local replicas, the leaders' periodic tasks, failover and consistency checks |
+//! | `placement` | [`Removal`] | local replicas, the leaders' periodic tasks, rebuilds, failover and consistency checks |
 //! | `follow` | | passes each change of the state on to the parts above |
 //! | `formation` | | forms or joins a cluster, announces each incarnation, and detects foreign seeds |
 //! | `health` | [`Health`], [`Lease`] | readiness, pauses, draining, and whether the node may stop |
@@ -66,6 +66,7 @@ pub use identity_file::StoredIdentity;
 pub use magpie_clock::Standing;
 pub use members::Members;
 pub use members::load::{Load, Loads, NodeLoad};
+pub use placement::healing::{DownMember, Healing, Rebuild};
 pub use placement::removal::Removal;
 pub use placement::replicas::FeedOf;
 pub use plane::{ControlParts, ControlPlane};

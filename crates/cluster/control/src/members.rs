@@ -2,15 +2,18 @@
 //!
 //! [`peers`](peers) holds one record for each, with its latest ping reply, and [`reports`](reports) adds the groups that they lead.
 //! [`addresses`](addresses) finds members that have moved, and [`relay`](relay) routes around a partial network partition.
-//! [`secrets`](secrets), [`zones`](zones), [`load`](load) and [`history_copies`](history_copies) track what else they report.
+//! [`secrets`](secrets), [`zones`](zones), [`load`](load), [`holdings`](holdings) and [`history_copies`](history_copies) track what else they report.
 //! [`probes`](probes) measures this node and its links, and [`delays`](delays) rates the results.
 //! [`contacts`](contacts) finds one-way links, [`trials`](trials) those that lose large packets, and [`restarts`](restarts) a crash loop.
+//! `downtimes` measures how long members have been down.
 
 pub(crate) mod addresses;
 pub(crate) mod contacts;
 pub(crate) mod delays;
+mod downtimes;
 pub(crate) mod hello;
 pub(crate) mod history_copies;
+pub(crate) mod holdings;
 pub(crate) mod load;
 pub(crate) mod peers;
 pub(crate) mod probes;
@@ -33,6 +36,7 @@ use magpie_state::{NodeId, NodeIncarnation, PartitionId};
 use magpie_task::OpaqueArc;
 use tokio::time::Instant;
 
+use self::holdings::OwnHoldings;
 use self::peers::Peers;
 use self::probes::Measured;
 use crate::group::ControlGroup;
@@ -47,6 +51,7 @@ pub struct Members {
     pub(crate) peers: Peers,
     pub(crate) pings: OpaqueArc<CallStreams<PingRequest, PingReply>>,
     pub(crate) measured: Arc<Measured>,
+    pub(crate) holdings: Arc<OwnHoldings>,
 }
 
 impl Members {
@@ -57,6 +62,7 @@ impl Members {
             peers: Peers::new(control.node.config.quorum_lost_after),
             pings: OpaqueArc::default(),
             measured: Arc::default(),
+            holdings: Arc::default(),
         }
     }
 
@@ -191,7 +197,26 @@ impl Members {
     }
 
     pub(crate) fn reaches_majority(&self) -> bool {
-        2 * (1 + self.reachable_others().len()) > self.control.state(|state| state.members().len())
+        let reachable = 1 + self.reachable_others().len();
+        self.control.state(|state| {
+            // The first test spares a healthy cluster the search through the placement.
+            2 * reachable > state.members().len() || {
+                let is_majority = 2 * reachable > state.counted_members().count();
+                magpie_failpoint::case!("a majority leaves out an emptied member", is_majority);
+                is_majority
+            }
+        })
+    }
+
+    /// Whether a majority of these voters respond. Joint consensus with any others would get stuck, and commit nothing more.
+    pub(crate) fn has_live_majority(&self, voters: &BTreeSet<NodeId>) -> bool {
+        let live = self.reachable_others().into_iter().chain([self.node.id()]);
+        let has_majority = 2 * live.filter(|it| voters.contains(it)).count() > voters.len();
+        magpie_failpoint::case!(
+            "a change of voters waits for a live majority",
+            !has_majority
+        );
+        has_majority
     }
 
     /// Every member with its best known address.

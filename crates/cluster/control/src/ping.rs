@@ -22,7 +22,7 @@ use crate::members::load::{Load, Loads};
 use crate::members::peers::{Answer, SupportedVersions};
 use crate::members::relay::Relays;
 use crate::members::trials::PADDING;
-use crate::members::{Members, history_copies};
+use crate::members::{Members, history_copies, holdings};
 use crate::placement::consistency_check::ConsistencyChecker;
 use crate::proto;
 use crate::proto::membership_client::MembershipClient;
@@ -194,6 +194,8 @@ impl Pinger {
             pending_partitions: reply.pending_partitions.clone(),
             is_caller_set_aside: reply.is_caller_set_aside,
             holes: history_copies::decode(reply.history.iter().flat_map(|it| &it.replicas)),
+            capacity: reply.capacity.as_ref().map(holdings::decode),
+            is_scrub_due: reply.is_scrub_due,
             former: None,
         }
     }
@@ -247,6 +249,9 @@ impl Pinger {
             caller_unheard_ms: millis(unheard),
             is_returning: self.health.is_returning(),
             history: Some(self.members.history_copies()),
+            capacity: self.members.holdings.encode(),
+            // This is read after the replicas, because it is set before one of them stops.
+            is_scrub_due: self.members.holdings.is_scrub_due(),
         }
     }
 }

@@ -183,6 +183,7 @@ impl ControlPlane {
         self.node.identity.join(cluster);
         self.registry.hold_back();
         let follower = &self.formation.follower;
+        follower.replicas.leftovers().load().await?;
         follower.start_control().await?;
         follower.replicas.start_partitions_on_disk().await?;
         Ok(())
@@ -226,6 +227,7 @@ impl ControlPlane {
         };
         spawn(failover.run_failover());
         self.spawn_until_stop(self.budget.clone().run());
+        self.spawn_until_stop(self.members.clone().measure_capacity());
     }
 
     fn spawn_health_tasks(&self) {

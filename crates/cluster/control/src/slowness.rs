@@ -297,7 +297,7 @@ impl Watchdog {
         }
     }
 
-    /// Whether all other members are in service, and have responded within `age`.
+    /// Whether all other members are emptied, or in service and have responded within `age`.
     fn can_spare(&self, slow: NodeIncarnation, age: Duration) -> bool {
         let all = self.incarnations();
         let mut others = all.iter().filter(|id| **id != slow);
@@ -339,8 +339,7 @@ impl Watchdog {
     fn incarnations(&self) -> Vec<NodeIncarnation> {
         self.control.state(|state| {
             state
-                .members()
-                .values()
+                .counted_members()
                 .map(Member::node_incarnation)
                 .collect()
         })

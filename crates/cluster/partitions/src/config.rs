@@ -275,7 +275,7 @@ impl Config {
         if self.partitions == 0 || self.partitions > magpie_state::PARTITIONS_MAX {
             problem("partitions", "must be 1 to 1024");
         }
-        if self.replication_factor == 0 || self.replication_factor > 7 {
+        if !Settings::REPLICATION_FACTORS.contains(&self.replication_factor) {
             problem("replication_factor", "must be 1 to 7");
         }
         if self.zone.as_deref().is_some_and(|it| !Zones::is_name(it)) {

@@ -26,7 +26,9 @@ pub use budgets::{Division, MemoryOffer};
 pub use command::{ControlAnswer, ControlCommand, Requirement, RouteChange};
 pub use member::{Member, MemberState, Settings};
 pub use outages::OutageMark;
-pub use placement::{Moves, plan};
+pub use placement::{
+    Capacity, Observed, Obstacle, Unplaced, is_placing, plan, unplaced, unplaced_without,
+};
 pub use raise::Raise;
 pub use service::{Service, Slowness};
 pub use shared_settings::{SettingValues, SharedSettings};
@@ -291,6 +293,9 @@ impl StateMachine for ControlState {
                 partition,
                 replicas,
             }) => self.set_replicas(partition, replicas),
+            Ok(ControlCommand::SetReplicationFactor { factor }) => {
+                self.set_replication_factor(factor)
+            }
             Ok(ControlCommand::MarkFounded { partitions }) => self.mark_founded(&partitions),
             Ok(ControlCommand::MarkUnavailable { partitions }) => {
                 self.mark_unavailable(index, &partitions)

@@ -27,6 +27,23 @@ const APPLIED_WITHIN: Duration = Duration::from_secs(1);
 /// any case, but a backup keeps an outbox from draining.
 const FORWARDED_WITHIN: Duration = Duration::from_secs(2);
 
+/// The work that is left until no disk has an erased message.
+#[derive(Debug, Clone)]
+pub struct ErasureBacklog {
+    /// The partitions that have pending erasures.
+    pub partitions: Vec<PendingErasures>,
+    /// The names of the members that have yet to scrub former replicas. No partition waits for them.
+    pub absent: Vec<String>,
+}
+
+impl ErasureBacklog {
+    /// Whether no work is left.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.partitions.is_empty() && self.absent.is_empty()
+    }
+}
+
 /// The erasures of a partition whose messages may still be on a disk.
 #[derive(Debug, Clone)]
 pub struct PendingErasures {
@@ -131,11 +148,11 @@ impl Eraser {
 
     /// Removes all erased and expired messages from the disks now, and with them everything else that the partitions have deleted.
     ///
-    /// Returns the partitions that are not done: after `within`, or as soon as they wait only for unreachable nodes. The work continues.
+    /// Returns what is not done: after `within`, or as soon as it waits only for unreachable nodes. The work continues.
     ///
     /// # Errors
     /// As [`erase`](Self::erase).
-    pub fn flush(&self, within: Duration) -> BoxFuture<'_, Result<Vec<PendingErasures>, Error>> {
+    pub fn flush(&self, within: Duration) -> BoxFuture<'_, Result<ErasureBacklog, Error>> {
         Box::pin(async move {
             self.partitions.outages().check_all()?;
             let deadline = magpie_task::deadline(Instant::now(), within);
@@ -157,6 +174,7 @@ impl Eraser {
             loop {
                 magpie_task::tick(LOOK_EVERY).await;
                 let mut reports = self.erasure_reports(true).await?;
+                let absent = self.absent(&reports);
                 reports.retain(|it| it.status.cleared() < target(it));
                 let mut reachable = self.members.reachable_others();
                 reachable.push(self.partitions.local.node);
@@ -165,19 +183,25 @@ impl Eraser {
                         && !it.lagging.is_empty()
                         && it.lagging.iter().all(|node| !reachable.contains(node))
                 };
-                if reports.iter().all(is_stuck) || Instant::now() >= deadline {
-                    return Ok(self.pending_of(reports));
+                let is_over = reports.iter().all(is_stuck)
+                    && absent.iter().all(|node| !reachable.contains(node));
+                if is_over || Instant::now() >= deadline {
+                    return Ok(self.backlog_of(reports, &absent));
                 }
             }
         })
     }
 
-    /// The partitions that have pending erasures.
+    /// The pending erasures, and the members that they wait for.
     ///
     /// # Errors
     /// [`Error::NotProposed`] if a partition does not respond.
-    pub fn pending(&self) -> BoxFuture<'_, Result<Vec<PendingErasures>, Error>> {
-        Box::pin(async move { Ok(self.pending_of(self.erasure_reports(false).await?)) })
+    pub fn pending(&self) -> BoxFuture<'_, Result<ErasureBacklog, Error>> {
+        Box::pin(async move {
+            let reports = self.erasure_reports(false).await?;
+            let absent = self.absent(&reports);
+            Ok(self.backlog_of(reports, &absent))
+        })
     }
 
     /// Whether a partition that this node leads has an erasure that has passed its deadline.
@@ -379,13 +403,27 @@ impl Eraser {
         try_join_all(self.partitions.all().map(report)).await
     }
 
-    fn pending_of(&self, reports: Vec<Report>) -> Vec<PendingErasures> {
-        let name = |node: &NodeId| {
-            let known = self
-                .control
-                .state(|state| state.members().get(node).map(|it| it.name.clone()));
-            known.unwrap_or_else(|| node.to_string())
-        };
+    /// The members that may have erased messages of replicas that they no longer hold. `reports`
+    /// has all partitions, in order.
+    fn absent(&self, reports: &[Report]) -> Vec<NodeId> {
+        if reports.iter().all(|it| it.status.released == 0) {
+            return Vec::new();
+        }
+        let absent = self.members.with_leftovers(|partition, node| {
+            let report = reports.get(usize::from(partition.0));
+            report.is_some_and(|it| it.status.members.contains(&node.0))
+        });
+        magpie_failpoint::case!(
+            "an erasure waits for an absent member",
+            absent
+                .iter()
+                .any(|it| self.control.state(|state| !state.is_up(*it)))
+        );
+        absent
+    }
+
+    fn backlog_of(&self, reports: Vec<Report>, absent: &[NodeId]) -> ErasureBacklog {
+        let name = |node: &NodeId| self.control.name_of(*node);
         let pending = reports.into_iter().filter_map(|it| {
             let oldest_ms = it.status.oldest_ms?;
             Some(PendingErasures {
@@ -397,6 +435,9 @@ impl Eraser {
                 waiting_for: it.lagging.iter().map(name).collect(),
             })
         });
-        pending.collect()
+        ErasureBacklog {
+            partitions: pending.collect(),
+            absent: absent.iter().map(name).collect(),
+        }
     }
 }

@@ -179,12 +179,16 @@ async fn the_node_with_the_only_copy_of_some_history_is_removed_only_by_force() 
     assert!(cluster.history.read(PARTITION, &all).await.is_err());
     let refusal = cluster
         .removal
-        .remove_member(gone, false)
+        .remove_member(gone, false, false)
         .await
         .unwrap_err();
     assert!(refusal.to_string().contains("only copy"), "{refusal}");
 
-    cluster.removal.remove_member(gone, true).await.unwrap();
+    cluster
+        .removal
+        .remove_member(gone, true, false)
+        .await
+        .unwrap();
     until("the intact part is readable", async || {
         cluster.history.read(PARTITION, &all).await.is_ok()
     })

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_raft::{GroupId, Members};
-use magpie_state::control::Slowness;
+use magpie_state::control::{Capacity, Slowness};
 use magpie_state::{NodeId, NodeIncarnation, Version};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -46,7 +46,11 @@ pub(super) struct Peer {
     pub(super) secrets: Option<Comparison>,
     /// Whether a ping is outstanding.
     is_asked: bool,
-    answer: Option<Answer>,
+    pub(super) answer: Option<Answer>,
+    /// The incarnation that is down, and when this node learned of that.
+    pub(super) down_since: Option<(NodeIncarnation, Instant)>,
+    /// When a leader last reported that the member has left its group.
+    pub(super) left_group_at: Option<Instant>,
 }
 
 impl Known {
@@ -109,6 +113,10 @@ pub(crate) struct Answer {
     pub(crate) is_recovering: bool,
     /// The history that its replicas lack.
     pub(crate) holes: Holes,
+    /// Its memory and disk, if it reports them.
+    pub(crate) capacity: Option<Arc<Capacity>>,
+    /// Whether its log and store may have remains of a replica that it has dropped.
+    pub(crate) is_scrub_due: bool,
     /// The previous incarnation, and the time of its last reply. Set by [`Peers::answered`].
     pub(crate) former: Option<(NodeIncarnation, Instant)>,
 }
@@ -210,9 +218,23 @@ impl Peers {
             .reports
             .get(&group)
             .is_none_or(|before| (before.term, before.asked) <= (report.term, report.asked));
-        if newer {
-            known.reports.insert(group, report);
+        if !newer {
+            return;
         }
+        let Known { peers, reports, .. } = &mut *known;
+        let before = reports
+            .get(&group)
+            .into_iter()
+            .flat_map(|it| it.members.all());
+        let Members {
+            voters, learners, ..
+        } = &report.members;
+        for node in before.filter(|it| !voters.contains(it) && !learners.contains(it)) {
+            if let Some(peer) = peers.get_mut(&node) {
+                peer.left_group_at = Some(Instant::now());
+            }
+        }
+        reports.insert(group, report);
     }
 
     /// The last report about a group.
@@ -481,6 +503,8 @@ mod tests {
             is_caller_set_aside: false,
             is_recovering: false,
             holes: Holes::new(),
+            capacity: None,
+            is_scrub_due: false,
             former: None,
         };
         let start = Instant::now();

@@ -189,12 +189,13 @@ impl ConsistencyChecker {
         }
     }
 
-    /// Whether all other members are reachable. If several nodes have diverged, they take turns by id, so that a later one sees that an
+    /// Whether all other members are reachable or emptied. If several nodes have diverged, they take turns by id, so that a later one sees that an
     /// earlier one has stopped.
     fn can_be_spared(&self, since: Instant) -> bool {
         let age = self.node.config.quorum_lost_after;
-        let members = self.members.addresses().into_iter().map(|(node, _)| node);
-        let members: BTreeSet<NodeId> = members.collect();
+        let members: BTreeSet<NodeId> = self
+            .control
+            .state(|state| state.counted_members().map(|it| it.id).collect());
         let before = members.iter().take_while(|node| **node != self.node.id());
         let turn = u32::try_from(before.count()).unwrap_or(u32::MAX);
         let mut others = members.iter().filter(|node| **node != self.node.id());

@@ -137,14 +137,22 @@ impl ControlLeader {
             .state(|state| state.members().values().cloned().collect());
         let now = control.members();
         let metrics = control.metrics();
-        let caught_up = |node| node == self.node.id() || metrics.has_caught_up(node);
+        let reachable = self.members.reachable_others();
+        let caught_up = |node| {
+            node == self.node.id() || (metrics.has_caught_up(node) && reachable.contains(&node))
+        };
         let spread = self.control.state(|state| {
-            Spread::new(&members, state.zones(), state.settings().replication_factor)
+            let counted = state.counted_members().map(|it| it.id).collect();
+            let factor = state.settings().replication_factor;
+            Spread::new(&members, &counted, state.zones(), factor)
         });
         let next = next_members(&members, &spread, &now, self.node.id(), caught_up);
         let Some((voters, learners)) = next else {
             return;
         };
+        if voters != now.voters && !self.members.has_live_majority(&voters) {
+            return;
+        }
         tracing::info!(
             target: LOG,
             ?voters,
@@ -182,19 +190,18 @@ impl ControlLeader {
             .await;
         }
         loop {
-            let moves = self.members.moves();
-            let is_known = moves.is_some();
-            let moves = moves.unwrap_or_default();
-            let Some((partition, replicas)) = self.control.state(|state| plan(state, &moves))
-            else {
+            let step = self.members.observe(|state, observed| {
+                let step = plan(state, &observed)?;
+                let is_new = !state.placement().contains_key(&step.0);
+                magpie_failpoint::case!(
+                    "a partition is placed while another is silent",
+                    state.founders().is_empty() && !observed.silent.is_empty()
+                );
+                Some((step, is_new))
+            });
+            let Some(((partition, replicas), is_new)) = step else {
                 return;
             };
-            let is_new = self
-                .control
-                .state(|state| !state.placement().contains_key(&partition));
-            if !is_new && !is_known {
-                return;
-            }
             let nodes = Vec::from_iter(replicas.iter().map(ToString::to_string)).join(",");
             tracing::info!(target: LOG, %partition, replicas = %nodes, "placing a partition");
             let is_placed = self
@@ -219,11 +226,22 @@ struct Spread {
 }
 
 impl Spread {
-    fn new(members: &[Member], zones: &Zones, replication_factor: u8) -> Self {
-        let ids = members.iter().map(|member| member.id).collect();
+    /// Only the `counted` members need a vote. Three voters stay even so, because two survive no failure.
+    fn new(
+        members: &[Member],
+        counted: &BTreeSet<NodeId>,
+        zones: &Zones,
+        replication_factor: u8,
+    ) -> Self {
+        let all = members.iter().map(|member| member.id).collect();
+        let (ids, count) = if counted.len() < 3 {
+            (&all, members.len().min(3))
+        } else {
+            (counted, counted.len())
+        };
         let minority = |voters: usize| voters.saturating_sub(1) / 2;
-        let survives = |voters| zones.per_zone_max(&ids, voters) <= minority(voters);
-        let usual = voter_count(members.len());
+        let survives = |voters| zones.per_zone_max(ids, voters) <= minority(voters);
+        let usual = voter_count(count, replication_factor);
         // With zones of 3, 1 and 1 nodes, three voters survive the loss of any zone, and five do not. Five stay if partitions tolerate two
         // failed nodes.
         let is_fewer_better =
@@ -232,7 +250,7 @@ impl Spread {
         Self {
             zones: zones.clone(),
             voters,
-            per_zone_max: zones.per_zone_max(&ids, voters).max(minority(voters)),
+            per_zone_max: zones.per_zone_max(ids, voters).max(minority(voters)),
         }
     }
 
@@ -295,7 +313,7 @@ fn next_members(
     }
     // There are too few candidates if a member is down and never voted. An even count would only enlarge the quorum.
     let count = match candidates.len() {
-        few if few < wanted => voter_count(few).max(1),
+        few if few < wanted => voter_count(few, u8::MAX).max(1),
         _ => wanted,
     };
     let voters = spread.choose(&candidates, count);

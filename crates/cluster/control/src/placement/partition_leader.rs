@@ -230,9 +230,11 @@ impl PartitionLeader {
             .iter()
             .any(|node| now.all().all(|member| member != *node));
         let metrics = group.metrics();
-        let is_behind = wanted.iter().any(|node| {
-            !now.voters.contains(node) && *node != self.node.id() && !metrics.has_caught_up(*node)
-        });
+        // A learner that has died still looks caught up in a quiet partition.
+        let is_ready = |node| metrics.has_caught_up(node) && self.members.hears(node);
+        let is_behind = wanted
+            .iter()
+            .any(|node| !now.voters.contains(node) && *node != self.node.id() && !is_ready(*node));
         let mut voters = wanted.clone();
         let mut learners = BTreeSet::new();
         if is_missing || is_behind {
@@ -242,6 +244,12 @@ impl PartitionLeader {
             voters = now.voters.clone();
             learners = wanted.difference(&now.voters).copied().collect();
         } else if let Some(donors) = self.history_donors(partition, group, &wanted).await {
+            magpie_failpoint::case!(
+                "a dead voter stays as a donor",
+                donors
+                    .iter()
+                    .any(|it| self.control.state(|state| !state.is_up(*it)))
+            );
             voters.extend(donors);
             if voters == now.voters && !now.is_joint {
                 return false;
@@ -263,6 +271,9 @@ impl PartitionLeader {
                 return false;
             }
             voters.insert(self.node.id());
+        }
+        if voters != now.voters && !self.members.has_live_majority(&voters) {
+            return false;
         }
         tracing::info!(target: LOG, %partition, ?voters, ?learners, "changing the members of a partition");
         let change = group.change_members(&voters, &learners);

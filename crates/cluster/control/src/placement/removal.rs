@@ -1,9 +1,9 @@
-//! Removes members, unless that could lose data which only they have.
+//! Removes members, unless that could lose data which only they have, or leave replicas without a place.
 
 use futures::future::BoxFuture;
 use magpie_partitions::Error;
 use magpie_partitions::interface::group_ids::group_of;
-use magpie_state::control::ControlCommand;
+use magpie_state::control::{ControlCommand, unplaced_without};
 use magpie_state::{NodeId, PartitionId};
 use magpie_task::OpaqueArc;
 
@@ -28,11 +28,17 @@ impl Removal {
         }
     }
 
-    /// Permanently removes a member that is down. With `force`, data that only this member has is given up.
+    /// Permanently removes a member that is down. With `force`, data that only this member has is given up. With
+    /// `without_room`, it is removed even if its replicas fit on no other member.
     ///
     /// # Errors
     /// [`Error::Refused`] with the reason.
-    pub fn remove_member(&self, node: NodeId, force: bool) -> BoxFuture<'_, Result<(), Error>> {
+    pub fn remove_member(
+        &self,
+        node: NodeId,
+        force: bool,
+        without_room: bool,
+    ) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             if self.control.state(|state| state.is_former(node)) {
                 return Ok(());
@@ -52,8 +58,33 @@ impl Removal {
                  give it up with --force (API: force=true)"
                 )));
             }
+            if !without_room && let Some(why) = self.room_objection(node) {
+                magpie_failpoint::case!("a removal is refused for lack of room");
+                return Err(Error::Refused(format!(
+                    "without {name}, {why}, or remove it anyway with --without-room (API: without_room=true)"
+                )));
+            }
             self.control.execute(ControlCommand::Remove { node }).await
         })
+    }
+
+    /// The replicas of `node` that would fit nowhere, with the cause and the remedy.
+    fn room_objection(&self, node: NodeId) -> Option<String> {
+        let unplaced = self
+            .members
+            .observe(|state, observed| unplaced_without(state, &observed, node));
+        let obstacle = unplaced.iter().map(|it| it.obstacle).min()?;
+        let partitions = Vec::from_iter(unplaced.iter().map(|it| it.partition.to_string()));
+        let subject = if partitions.len() == 1 {
+            "a replica of partition"
+        } else {
+            "replicas of partitions"
+        };
+        Some(format!(
+            "{subject} {} would fit nowhere, because {obstacle}: {}",
+            partitions.join(", "),
+            obstacle.remedy()
+        ))
     }
 
     /// A leaderless partition that has a replica on `node`. Its quorum may need that replica, so removing the node could lose the data for

@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::consistency_check::ConsistencyChecker;
+use super::leftovers::Leftovers;
 use crate::archives::{check_only_copy, history_dir};
 use crate::budget::Budget;
 use crate::disk::Disk;
@@ -135,9 +136,12 @@ impl Replicas {
         let mut applied = self.control.applied();
         // Replicas that were stopped because their group no longer includes them, with the time of the stop.
         let mut retired: BTreeMap<PartitionId, Instant> = BTreeMap::new();
+        let mut leftovers = self.leftovers();
         loop {
             if self.node.groups.control().is_some()
-                && let Err(why) = self.compare_with_placement(&mut retired).await
+                && let Err(why) = self
+                    .compare_with_placement(&mut retired, &mut leftovers)
+                    .await
             {
                 self.node.fatal.trip(why);
                 return;
@@ -153,6 +157,7 @@ impl Replicas {
     async fn compare_with_placement(
         &self,
         retired: &mut BTreeMap<PartitionId, Instant>,
+        leftovers: &mut Leftovers,
     ) -> Result<(), Fatal> {
         let this = self.node.id();
         let wanted: BTreeSet<PartitionId> = self.control.state(|state| {
@@ -164,13 +169,20 @@ impl Replicas {
             if self.node.stop.is_cancelled() {
                 return Ok(());
             }
-            if self.node.groups.partition(*partition).is_none() && self.budget.fits(*partition) {
+            // A retired replica is still on the disk, and its group may need it at once.
+            let may_start =
+                retired.contains_key(partition) || !self.members.holdings.is_scrub_due();
+            if self.node.groups.partition(*partition).is_none()
+                && may_start
+                && self.budget.fits(*partition)
+            {
                 retired.remove(partition);
                 self.start_replica(*partition).await?;
             }
         }
         for (partition, group) in self.node.groups.partitions() {
             if !wanted.contains(&partition) && self.is_removed_from_group(partition, None) {
+                leftovers.mark().await?;
                 // From here on it can acknowledge nothing. Its data is erased once the leader confirms again that it is not a member.
                 self.node.groups.remove(partition);
                 group.stop().await;
@@ -195,30 +207,19 @@ impl Replicas {
                     .await
                     .map_err(|error| Fatal::Disk(error.to_string()))?;
                 tracing::info!(target: LOG, %partition, "replica removed");
-                if self.disk.log.groups().iter().all(|it| *it == CONTROL) {
-                    magpie_task::spawn(self.clone().scrub_after_last_replica());
-                }
+                magpie_failpoint::fail_point!("replica.dropped", [&self.node.config.node_name]);
             } else {
                 self.start_replica(partition).await?;
             }
         }
+        if retired.is_empty() {
+            leftovers.scrub().await?;
+        }
         Ok(())
     }
 
-    /// A node without replicas takes part in no erasure, so it must not keep the remains of former ones.
-    async fn scrub_after_last_replica(self) {
-        if let Some(Err(error)) = self
-            .node
-            .stop
-            .run_until_cancelled(self.disk.scrub_disk())
-            .await
-        {
-            tracing::warn!(
-                target: LOG,
-                error,
-                "cannot clear the disk of the messages of former replicas"
-            );
-        }
+    pub(crate) fn leftovers(&self) -> Leftovers {
+        Leftovers::new(&self.members, &self.disk)
     }
 
     /// Whether the leader of `partition` reported recently, and after `since`, that this node is not a member of its group.

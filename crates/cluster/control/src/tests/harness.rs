@@ -44,6 +44,10 @@ impl Archives for NoArchives {
         false
     }
 
+    fn file_bytes(&self, _: PartitionId) -> u64 {
+        0
+    }
+
     fn is_complete(&self, _: PartitionId, _: Option<NodeId>, _: bool) -> BoxFuture<'_, bool> {
         Box::pin(async { true })
     }

@@ -129,7 +129,7 @@ fn a_member_that_is_down_is_removed() {
     let mut nodes = Nodes::three();
     let gone = nodes.node(3).id();
     let asked = nodes.node(1);
-    let refused = || asked.block_on(asked.plane.removal.remove_member(gone, false));
+    let refused = || asked.block_on(asked.plane.removal.remove_member(gone, false, false));
     // There may be no leader for a moment.
     eventually(refused, || {
         matches!(refused(), Err(Error::Refused(_))).then_some(())
@@ -140,7 +140,7 @@ fn a_member_that_is_down_is_removed() {
     eventually(
         || format!("{:?} {:?}", last.borrow(), asked.plane.status()),
         || {
-            let outcome = asked.block_on(asked.plane.removal.remove_member(gone, false));
+            let outcome = asked.block_on(asked.plane.removal.remove_member(gone, false, false));
             let is_done = outcome.is_ok();
             *last.borrow_mut() = Some(outcome);
             is_done.then_some(())
@@ -183,7 +183,7 @@ fn nothing_is_removed_while_a_partition_lacks_its_majority() {
     let last = std::cell::RefCell::new(None);
     let remove = |nodes: &Nodes| {
         let asked = nodes.running.values().next().unwrap();
-        let outcome = asked.block_on(asked.plane.removal.remove_member(lost[0], false));
+        let outcome = asked.block_on(asked.plane.removal.remove_member(lost[0], false, false));
         *last.borrow_mut() = Some(format!("{outcome:?}"));
         outcome
     };

@@ -47,6 +47,12 @@ magpie_config::settings! {
         #[serde(with = "humantime_serde")]
         #[setting(Equal, default_text = "derived: `\"10s\"`")]
         pub down_after: Option<Duration> = None,
+        /// How long a node is down before its replicas are rebuilt on other nodes that have capacity; 0s
+        /// means never. The node stays a member, and takes its share again if it returns. Below
+        /// `log_hold`, replicas are copied that the node could have caught up on.
+        #[serde(with = "humantime_serde")]
+        #[setting(ClusterWide)]
+        pub rebuild_after: Duration = Duration::from_secs(900),
         /// This node is set aside if its disk or its round trips keep taking this long, and four times
         /// as long as those of the other nodes. By default a tenth of `pause_max`. Raise it on a node
         /// that is far away on purpose; with `0s`, the node never counts as slow.

@@ -33,6 +33,15 @@ pub struct MemoryOffer {
     pub limit_bytes: u64,
 }
 
+impl MemoryOffer {
+    /// The memory up to which a node with this budget copies replicas. The excess is for all that is
+    /// never refused.
+    #[must_use]
+    pub const fn copied_bytes_max(budget: u64) -> u64 {
+        (budget / 100).saturating_mul(120)
+    }
+}
+
 impl ControlState {
     /// The offer of a member; `None` if it has no limit, or has offered nothing yet.
     #[must_use]
@@ -68,10 +77,14 @@ impl ControlState {
     /// Divides what the control group leaves of a budget among replicas that use these amounts.
     #[must_use]
     pub fn divide(&self, budget: u64, uses: impl Iterator<Item = u64> + Clone) -> Division {
+        Division::new(budget - self.memory_claim(budget), uses)
+    }
+
+    /// The part of a budget that the control group takes from the partitions.
+    pub(super) fn memory_claim(&self, budget: u64) -> u64 {
         let step = (budget / STEP_DIVISOR).max(1);
         let beyond_guarantee = self.memory().saturating_sub(budget / GUARANTEE_DIVISOR);
-        let taken = (beyond_guarantee / step * step).min(claim_max(budget));
-        Division::new(budget - taken, uses)
+        (beyond_guarantee / step * step).min(claim_max(budget))
     }
 
     /// Whether the leader of a partition must report that it uses this much.

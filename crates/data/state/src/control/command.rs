@@ -91,6 +91,11 @@ pub enum ControlCommand {
         /// The nodes, with the preferred leader first.
         replicas: Vec<NodeId>,
     },
+    /// Sets the number of replicas of each partition.
+    SetReplicationFactor {
+        /// The command is refused unless this is among the [allowed](Settings::REPLICATION_FACTORS) values.
+        factor: u8,
+    },
     /// Records that partitions have had a leader, so that no node initializes their Raft groups again.
     #[serde(rename = "Founded")]
     MarkFounded {

@@ -55,6 +55,11 @@ pub struct Settings {
     pub direct_filters: Vec<String>,
 }
 
+impl Settings {
+    /// The allowed values of [`replication_factor`](Self::replication_factor).
+    pub const REPLICATION_FACTORS: std::ops::RangeInclusive<u8> = 1..=7;
+}
+
 impl Default for Settings {
     fn default() -> Self {
         Self {

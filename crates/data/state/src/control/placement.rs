@@ -1,133 +1,237 @@
 //! Plans the placement of replicas and preferred leaders, one step at a time.
+//!
+//! This module balances the members. `repair` gives each partition its number of live replicas, and
+//! `room` decides where a replica fits.
 
+mod observed;
+mod repair;
+mod room;
+
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{ControlState, MemberState};
+pub use observed::{Capacity, Observed};
+pub use repair::{Obstacle, Unplaced, unplaced, unplaced_without};
+
+use self::repair::replaced;
+use self::room::Room;
+use super::{ControlAnswer, ControlState, Member, Settings, refused, rows};
 use crate::{NodeId, PartitionId};
 
 /// The next change of the placement: a partition and its new replicas, preferred leader first. Returns `None` if all goals are met.
 ///
 /// The goals, in order of priority:
-/// 1. Every partition has as many replicas as the replication factor and the members allow.
-/// 2. No zone has more replicas of a partition than it must.
-/// 3. Loads differ by at most one, as far as single moves within the second goal can achieve that. So do preferred leaderships.
+/// 1. No move waits for a target that is down or full.
+/// 2. Every partition has as many replicas as the replication factor and the members allow, and none on an overdue member.
+/// 3. No zone has more replicas of a partition than it must.
+/// 4. Loads differ by at most one, as far as single moves within the third goal can achieve that. So do preferred leaderships.
 ///
-/// A replica on a member that is down moves only once that member is removed, because the member usually returns, and a wiped one inherits its former
-/// replicas when it joins. A step changes one partition, and only one of its existing replicas. It takes no partition and no node that is among
-/// the unfinished `moves`, so the result is also `None` if the next step must wait for those.
+/// A step changes one partition that has a leader, and only one of its existing replicas. It adds a replica only where there is room. It
+/// takes no partition and no node that is part of an unfinished move, so the result is also `None` if the next step must wait for those.
 #[must_use]
-pub fn plan(state: &ControlState, moves: &Moves) -> Option<(PartitionId, Vec<NodeId>)> {
-    let planner = Planner::new(state, moves);
-    let partitions = (0..state.settings.partitions).map(PartitionId);
-    let mut additions = partitions
-        .filter(|it| !moves.partitions.contains(it))
-        .filter_map(|it| planner.complete(it))
+pub fn plan(state: &ControlState, observed: &Observed) -> Option<(PartitionId, Vec<NodeId>)> {
+    let planner = Planner::new(state, observed, None);
+    let mut partitions = (0..state.settings.partitions).map(PartitionId);
+    if let Some(partition) = partitions.find(|it| !state.placement.contains_key(it)) {
+        return planner.place_new(partition);
+    }
+    if let Some(step) = observed.moving.keys().find_map(|it| planner.undo_move(*it)) {
+        return Some(step);
+    }
+    let damaged = planner.damaged().into_iter();
+    let mut repairs = damaged
+        .filter(|it| planner.unfinished_move(*it).is_none())
+        .filter_map(|it| Some((it, planner.repair(it).ok()??)))
         .peekable();
-    if additions.peek().is_some() {
-        return additions.find(|(partition, replicas)| {
-            let before = state.placement.get(partition);
-            before.is_none_or(|before| {
-                replicas
-                    .iter()
-                    .all(|it| before.contains(it) || !moves.nodes.contains(it))
-            })
+    if repairs.peek().is_some() {
+        return repairs.find(|(partition, replicas)| {
+            let before = &state.placement[partition];
+            let mut added = replicas.iter().filter(|it| !before.contains(it));
+            added.all(|it| !planner.busy.contains(it) && !observed.scrubbing.contains(it))
         });
     }
     for goal in [Planner::spread_zones, Planner::spread_replicas] {
         if goal(&planner, &BTreeSet::new()).is_some() {
-            return goal(&planner, &moves.nodes);
+            return goal(&planner, &planner.busy);
         }
     }
-    planner.spread_leaders().filter(|_| moves.nodes.is_empty())
+    planner.spread_leaders().filter(|_| planner.busy.is_empty())
 }
 
-/// The replicas that are being copied.
-#[derive(Debug, Default)]
-pub struct Moves {
-    /// The partitions whose Raft groups do not match their placement yet.
-    pub partitions: BTreeSet<PartitionId>,
-    /// The nodes that receive or give up a replica of one of them.
-    pub nodes: BTreeSet<NodeId>,
+/// Whether replicas are moving or about to move, or a partition is silent. A move that waits for a member that is down does not count.
+#[must_use]
+pub fn is_placing(state: &ControlState, mut observed: Observed) -> bool {
+    observed.unreachable.clear();
+    observed.scrubbing.clear();
+    !observed.silent.is_empty()
+        || !Planner::new(state, &observed, None).busy.is_empty()
+        || plan(state, &observed).is_some()
+}
+
+impl ControlState {
+    /// Whether a member is down and has no replica, as after a rebuild.
+    #[must_use]
+    pub fn is_emptied(&self, node: NodeId) -> bool {
+        self.members.contains_key(&node)
+            && !self.is_up(node)
+            && self.replicas_on(node).next().is_none()
+    }
+
+    /// The members that are not [emptied](Self::is_emptied). Only they count in a majority of the members, or where all must agree.
+    pub fn counted_members(&self) -> impl Iterator<Item = &Member> {
+        self.members.values().filter(|it| !self.is_emptied(it.id))
+    }
+
+    /// Whether at most a third of the members that hold replicas are down. More suggest an outage that copying would only make worse.
+    #[must_use]
+    pub fn may_rebuild(&self) -> bool {
+        let members = self.members.keys().copied();
+        let holders = Vec::from_iter(members.filter(|it| self.replicas_on(*it).next().is_some()));
+        holders.iter().filter(|it| !self.is_up(**it)).count() * 3 <= holders.len()
+    }
+
+    /// Sets the number of replicas of each partition. The planner then adds or drops one at a time.
+    pub fn set_replication_factor(&mut self, factor: u8) -> ControlAnswer {
+        if !Settings::REPLICATION_FACTORS.contains(&factor) {
+            return refused("the replication factor must be 1 to 7");
+        }
+        self.settings.replication_factor = factor;
+        self.changed.insert(rows::settings_key());
+        ControlAnswer::Done
+    }
 }
 
 /// A partition and its new replicas.
 type Step = (PartitionId, Vec<NodeId>);
 
-/// The figures that one step is derived from.
+/// The figures that steps are derived from.
 struct Planner<'a> {
     state: &'a ControlState,
-    moves: &'a Moves,
+    observed: &'a Observed,
+    /// The members and the placement differ from those of `state` only in a forecast.
+    members: BTreeSet<NodeId>,
+    placement: Cow<'a, BTreeMap<PartitionId, Vec<NodeId>>>,
     /// The number of replicas that each partition should have.
     factor: usize,
     /// The most replicas of one partition in one zone. Members that are down count, so that an outage does not raise it.
     per_zone_max: usize,
+    may_rebuild: bool,
     /// The number of replicas on each member that is up.
     loads: BTreeMap<NodeId, usize>,
     /// The number of partitions that prefer each node as their leader.
     leads: BTreeMap<NodeId, usize>,
+    room: Room<'a>,
+    /// The members that are up, but receive or give up a replica, or do not respond.
+    busy: BTreeSet<NodeId>,
 }
 
 impl<'a> Planner<'a> {
-    fn new(state: &'a ControlState, moves: &'a Moves) -> Self {
-        let members = state.members.keys().copied().collect();
+    /// With `removed`, it plans as if that member had been removed.
+    fn new(state: &'a ControlState, observed: &'a Observed, removed: Option<NodeId>) -> Self {
+        let members = state.members.keys().copied();
+        let members = BTreeSet::from_iter(members.filter(|it| Some(*it) != removed));
         let factor = usize::from(state.settings.replication_factor)
-            .min(state.members.len())
+            .min(members.len())
             .max(1);
-        let up = state.members.values();
-        let up = up.filter(|member| member.state == MemberState::Up);
-        let mut loads: BTreeMap<NodeId, usize> = up.map(|member| (member.id, 0)).collect();
-        let mut leads = BTreeMap::new();
-        for replicas in state.placement.values() {
-            for node in replicas {
-                loads.entry(*node).and_modify(|load| *load += 1);
-            }
-            *leads.entry(replicas[0]).or_default() += 1;
-        }
-        Self {
+        let up = members.iter().filter(|it| state.is_up(**it));
+        let mut planner = Self {
             state,
-            moves,
+            observed,
+            placement: Cow::Borrowed(&state.placement),
             factor,
             per_zone_max: state.zones.per_zone_max(&members, factor),
-            loads,
-            leads,
-        }
-    }
-
-    /// Places a new partition, adds a missing replica, or drops those of former members.
-    fn complete(&self, partition: PartitionId) -> Option<Step> {
-        let Some(replicas) = self.state.placement.get(&partition) else {
-            return self.place_new(partition);
+            may_rebuild: state.may_rebuild(),
+            loads: up.map(|node| (*node, 0)).collect(),
+            leads: BTreeMap::new(),
+            room: Room::new(state, observed),
+            busy: BTreeSet::new(),
+            members,
         };
-        let mut kept = replicas.clone();
-        kept.retain(|node| self.state.members.contains_key(node));
-        if kept.len() < self.factor {
-            kept.extend(self.next_replica(&kept));
+        for (partition, replicas) in &state.placement {
+            planner.count(*partition, replicas, 1);
+            *planner.leads.entry(replicas[0]).or_default() += 1;
         }
-        (kept != *replicas && !kept.is_empty()).then_some((partition, kept))
+        let copying = observed.moving.keys().flat_map(|it| planner.copying(*it));
+        let busy = copying.chain(observed.unreachable.iter().copied());
+        planner.busy = busy.filter(|it| planner.is_up(*it)).collect();
+        planner
     }
 
-    /// Places a partition that has no data yet. Its preferred leader is the replica that leads least.
+    /// Counts replicas that are added (`sign` is 1) or dropped (-1).
+    fn count(&mut self, partition: PartitionId, replicas: &[NodeId], sign: i8) {
+        for node in replicas {
+            if let Some(load) = self.loads.get_mut(node) {
+                *load = load.saturating_add_signed(sign.into());
+                self.room.count(*node, partition, sign.into());
+            }
+        }
+    }
+
+    /// Applies a step of a forecast.
+    fn take(&mut self, (partition, replicas): Step) {
+        self.count(partition, &replicas, 1);
+        let before = self.placement.to_mut().insert(partition, replicas);
+        self.count(partition, &before.unwrap_or_default(), -1);
+    }
+
+    /// The voters of a partition that is moving. A group may wait for a former member until it is placed again, so that is no move.
+    fn unfinished_move(&self, partition: PartitionId) -> Option<&BTreeSet<NodeId>> {
+        let placed = self.placement.get(&partition)?;
+        let voters = self.observed.moving.get(&partition)?;
+        let has_former = placed.iter().any(|it| !self.members.contains(it));
+        magpie_failpoint::case!(
+            "a move waits for a removed node",
+            has_former
+                && self
+                    .members
+                    .iter()
+                    .any(|it| placed.contains(it) != voters.contains(it))
+        );
+        (!has_former).then_some(voters)
+    }
+
+    /// The nodes that receive or give up a replica of a partition.
+    fn copying(&self, partition: PartitionId) -> Vec<NodeId> {
+        let Some(voters) = self.unfinished_move(partition) else {
+            return Vec::new();
+        };
+        let placed = BTreeSet::from_iter(self.placement[&partition].iter().copied());
+        // A move that waits for a node that is down must not hold up the others.
+        if !placed.difference(voters).all(|it| self.is_up(*it)) {
+            return Vec::new();
+        }
+        let mut nodes = Vec::from_iter(placed.symmetric_difference(voters).copied());
+        nodes.retain(|it| self.is_up(*it));
+        if placed.is_subset(voters) && !nodes.is_empty() {
+            // While a replica copies its history, it votes beside the one that it replaces. It is taken to be the least loaded.
+            let up = placed.iter().copied().filter(|it| self.is_up(*it));
+            nodes.extend(up.min_by_key(|it| self.loads[it]));
+        }
+        nodes
+    }
+
+    /// Places a partition that has no data yet, and so fits anywhere. Its preferred leader is the replica that leads least.
     fn place_new(&self, partition: PartitionId) -> Option<Step> {
         let mut replicas = Vec::new();
         for _ in 0..self.factor {
-            replicas.extend(self.next_replica(&replicas));
+            let others = self.loads.iter().filter(|it| !replicas.contains(it.0));
+            let best =
+                others.min_by_key(|(node, load)| (self.zone_excess(**node, &replicas), **load));
+            replicas.extend(best.map(|(node, _)| *node));
         }
         replicas.sort_by_key(|node| (self.leads(*node), *node));
         (!replicas.is_empty()).then_some((partition, replicas))
     }
 
-    /// The least loaded member in a zone with capacity left. If all of those are down, a replica in a full zone is better than none.
-    fn next_replica(&self, replicas: &[NodeId]) -> Option<NodeId> {
-        let excess = |node| {
-            let in_zone = self.state.zones.count_with(node, replicas.iter().copied());
-            (in_zone + 1).saturating_sub(self.per_zone_max)
-        };
-        let others = self.loads.iter();
-        let others = others.filter(|(node, _)| !replicas.contains(node));
-        let best = others
-            .min_by_key(|(node, load)| (excess(**node), **load, self.moves.nodes.contains(node)));
-        best.map(|(node, _)| *node)
+    /// By how much a replica on `node`, beside the others, would exceed the limit of its zone.
+    fn zone_excess(&self, node: NodeId, others: &[NodeId]) -> usize {
+        let in_zone = self.state.zones.count_with(node, others.iter().copied());
+        (in_zone + 1).saturating_sub(self.per_zone_max)
+    }
+
+    fn is_up(&self, node: NodeId) -> bool {
+        self.loads.contains_key(&node)
     }
 
     /// Moves one replica out of a zone that has too many of its partition.
@@ -151,7 +255,7 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// The move from the most loaded to the least loaded member that the zones allow. `target_load_max` gets a partition's replicas, one of
+    /// The move from the most loaded to the least loaded member that the zones and the free capacity allow. `target_load_max` gets a partition's replicas, one of
     /// them and its load. It returns the highest load of a member that may take this replica, or `None` if the replica stays.
     fn best_move(
         &self,
@@ -159,7 +263,7 @@ impl<'a> Planner<'a> {
         target_load_max: impl Fn(&[NodeId], NodeId, usize) -> Option<usize>,
     ) -> Option<Step> {
         let mut targets: Vec<_> = self.loads.iter().map(|(to, load)| (*load, *to)).collect();
-        targets.retain(|(_, to)| !busy.contains(to));
+        targets.retain(|(_, to)| !busy.contains(to) && !self.observed.scrubbing.contains(to));
         targets.sort_unstable();
         let sources = self.settled().flat_map(|(partition, replicas)| {
             replicas
@@ -174,13 +278,13 @@ impl<'a> Planner<'a> {
             let target = targets.find(|(_, to)| {
                 !replicas.contains(to)
                     && self.state.zones.count_with(*to, staying()) < self.per_zone_max
+                    && self.shortage(*to, partition).is_none()
             })?;
             Some((Reverse((load, from)), *target, partition))
         });
         let (Reverse((_, from)), (_, to), partition) = moves.min()?;
-        let replicas = self.state.placement[&partition].iter();
-        let moved = replicas.map(|node| if *node == from { to } else { *node });
-        Some((partition, moved.collect()))
+        let moved = replaced(&self.placement[&partition], from, Some(to));
+        Some((partition, moved))
     }
 
     /// Moves one preferred leadership within a partition's replicas, if that evens them out.
@@ -194,15 +298,17 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// The partitions that are not moving, with their replicas.
+    /// The partitions that have a leader and are not moving, with their replicas.
     fn settled(&self) -> impl Iterator<Item = (&PartitionId, &Vec<NodeId>)> {
-        self.state
-            .placement
-            .iter()
-            .filter(|it| !self.moves.partitions.contains(it.0))
+        self.placement.iter().filter(|(it, _)| {
+            !self.observed.silent.contains(it) && !self.observed.moving.contains_key(it)
+        })
     }
 
     fn leads(&self, node: NodeId) -> usize {
         self.leads.get(&node).copied().unwrap_or(0)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{ControlAnswer, ControlState, refused, rows};
-use crate::{Incarnation, NodeId};
+use crate::{Incarnation, NodeId, Version};
 
 /// Whether one incarnation of a member serves clients. Each begins with the default, in service,
 /// unless the member is set aside for its [crashes](Slowness::Crashes).
@@ -76,8 +76,12 @@ impl ControlState {
         if service.revision != self.service(node).revision {
             return refused("the node's service state has changed");
         }
-        if service.set_aside.is_some() && self.set_aside().is_some_and(|other| other != node) {
-            return refused("another node is set aside");
+        let other = self.set_aside().filter(|other| *other != node);
+        if let Some(other) = other.filter(|_| service.set_aside.is_some()) {
+            if self.version < Version::EMPTIED_MEMBERS || !self.is_emptied(other) {
+                return refused("another node is set aside");
+            }
+            self.drop_service(other);
         }
         service.revision += 1;
         self.services.insert(node, service);
@@ -162,6 +166,22 @@ mod tests {
         assert!(state.is_serving(A));
         assert!(!set(&mut state, A, ASIDE));
         assert!(set(&mut state, B, ASIDE));
+    }
+
+    #[test]
+    fn the_crash_loop_of_an_emptied_member_gives_way() {
+        let mut state = two_members();
+        let crashing = Service {
+            set_aside: Some(Slowness::Crashes),
+            ..Service::default()
+        };
+        assert!(set(&mut state, B, crashing));
+        state.mark_down(B, Incarnation::default());
+        state.set_replicas(crate::PartitionId(0), vec![A, B]);
+        assert!(!set(&mut state, A, ASIDE));
+        state.set_replicas(crate::PartitionId(0), vec![A]);
+        assert!(set(&mut state, A, ASIDE));
+        assert_eq!(state.service(B), Service::default());
     }
 
     #[test]

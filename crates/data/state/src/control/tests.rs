@@ -47,7 +47,7 @@ fn announce(member: Member) -> ControlCommand {
 /// Applies the planner's steps until there are none, and returns their number.
 fn settle(state: &mut ControlState) -> usize {
     for steps in 0..1000 {
-        let Some((partition, replicas)) = plan(state, &Moves::default()) else {
+        let Some((partition, replicas)) = plan(state, &Observed::default()) else {
             return steps;
         };
         assert_eq!(
@@ -163,7 +163,7 @@ fn a_fourth_node_takes_its_share_one_replica_at_a_time() {
         },
     );
     let before = state.placement.clone();
-    let (partition, replicas) = plan(&state, &Moves::default()).unwrap();
+    let (partition, replicas) = plan(&state, &Observed::default()).unwrap();
     let kept = replicas
         .iter()
         .filter(|node| before[&partition].contains(node))
@@ -178,13 +178,14 @@ fn a_fourth_node_takes_its_share_one_replica_at_a_time() {
 fn copies_per_round(state: &mut ControlState) -> Vec<usize> {
     let mut rounds = Vec::new();
     loop {
-        let mut moves = Moves::default();
-        while let Some((partition, replicas)) = plan(state, &moves) {
+        let mut observed = Observed::default();
+        let mut busy = BTreeSet::new();
+        while let Some((partition, replicas)) = plan(state, &observed) {
             let [old, new] = [&state.placement[&partition], &replicas]
                 .map(|it| BTreeSet::from_iter(it.iter().copied()));
             for node in old.symmetric_difference(&new) {
-                assert!(moves.nodes.insert(*node), "{node} takes part in two moves");
-                moves.partitions.insert(partition);
+                assert!(busy.insert(*node), "{node} takes part in two moves");
+                observed.moving.insert(partition, old.clone());
             }
             apply(
                 state,
@@ -194,10 +195,10 @@ fn copies_per_round(state: &mut ControlState) -> Vec<usize> {
                 },
             );
         }
-        if moves.partitions.is_empty() {
+        if observed.moving.is_empty() {
             return rounds;
         }
-        rounds.push(moves.partitions.len());
+        rounds.push(observed.moving.len());
     }
 }
 
@@ -732,7 +733,7 @@ fn a_restored_cluster_has_one_member_a_new_id_and_the_old_mark() {
     assert_eq!(new.cluster().map(mark), Some(mark(old_id)));
     assert_eq!(new.replaced(), [old_id]);
     assert_eq!(loads(&new), BTreeMap::from([(9, (8, 8))]));
-    assert!(new.founders().is_empty() && plan(&new, &Moves::default()).is_none());
+    assert!(new.founders().is_empty() && plan(&new, &Observed::default()).is_none());
     let first_start = ControlCommand::Announce {
         member: member(9, 1),
         previous: Incarnation::default(),

@@ -200,6 +200,11 @@ impl Version {
     pub const NEWEST: Self = Self(9);
     /// The removal of an ACL rule can be refused if it is the last one.
     pub const LAST_RULE_GUARD: Self = Self(9);
+    /// The replication factor can change in a running cluster.
+    pub const REPLICATION_FACTOR: Self = Self(9);
+    /// A crash loop of a member that is down and has no replica does not keep another member from
+    /// being set aside.
+    pub const EMPTIED_MEMBERS: Self = Self(9);
     /// Revocations of tokens end with `auth.jwt_lifetime_max`, can be lifted, and number a million.
     pub const REVOCATION_ENDS: Self = Self(9);
     /// A scheduled message records the ids of its client's certificates.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::{Extension, Json};
 use magpie_access::Scope::{Backend, Read};
-use magpie_cluster::{Cluster, PendingErasures};
+use magpie_cluster::{Cluster, ErasureBacklog};
 use magpie_codec::MessageId;
 use magpie_state::Erasure;
 use serde::{Deserialize, Serialize};
@@ -91,7 +91,8 @@ pub struct ErasureStatus {
     pub within_s: u64,
     /// The same for the old history of erased topics and users (`history.erase_old_within`).
     pub old_within_s: u64,
-    /// The names of the nodes that have not finished the disk work. Empty until that work begins.
+    /// The names of the nodes that have not finished the disk work, once it has begun. They include the nodes that have yet to scrub former replicas, even if
+    /// no partition has work left.
     pub waiting_for: Vec<String>,
     /// The partitions that have work left.
     pub partitions: Vec<PartitionErasures>,
@@ -179,7 +180,7 @@ pub(super) async fn erase_messages(
 async fn flush(cluster: &Cluster) -> Result<(), ApiError> {
     let left = status(cluster, cluster.erasures.flush(FLUSH_WITHIN).await?);
     let why = match (&left.partitions[..], &left.waiting_for[..]) {
-        ([], _) => return Ok(()),
+        ([], []) => return Ok(()),
         (_, []) => "the removal from the disks is not finished, and continues: follow it with `magpie ctl erasure status`".to_owned(),
         (_, nodes) => format!(
             "the removal from the disks still waits for {}: start a node that is down, or remove it and destroy its disk. The removal continues by itself; follow it with `magpie ctl erasure status`",
@@ -199,10 +200,12 @@ async fn show(State(state): State<SharedState>) -> Result<Json<ErasureStatus>, A
     Ok(Json(status(cluster, cluster.erasures.pending().await?)))
 }
 
-fn status(cluster: &Cluster, pending: Vec<PendingErasures>) -> ErasureStatus {
+fn status(cluster: &Cluster, backlog: ErasureBacklog) -> ErasureStatus {
+    let pending = backlog.partitions;
     let nodes: BTreeSet<_> = pending
         .iter()
         .flat_map(|it| it.waiting_for.clone())
+        .chain(backlog.absent)
         .collect();
     let standing = cluster.health.time.standing();
     ErasureStatus {

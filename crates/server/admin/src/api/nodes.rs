@@ -192,7 +192,7 @@ async fn remove(
     }
     cluster
         .removal
-        .remove_member(id_of(&member)?, force)
+        .remove_member(id_of(&member)?, force, false)
         .await?;
     let details = Details(json!({ "force": force }));
     Ok((Extension(details), StatusCode::NO_CONTENT))

@@ -44,7 +44,8 @@ fn check_in(
     let caught_up = ids(caught_up);
     let zones = (1..).map(NodeId).zip(zones.chars().map(String::from));
     let members = members(up, down);
-    let spread = Spread::new(&members, &zones.collect(), 3);
+    let counted = members.iter().map(|it| it.id).collect();
+    let spread = Spread::new(&members, &counted, &zones.collect(), 3);
     let next = next_members(&members, &spread, &now, NodeId(1), |node| {
         caught_up.contains(&node)
     });
@@ -116,6 +117,33 @@ fn a_voter_that_is_down_gives_way_to_a_learner() {
         &[1, 2, 4],
         Some([&[1, 2, 4], &[3]]),
     );
+}
+
+#[test]
+fn emptied_members_give_up_their_votes_down_to_three() {
+    let voters_after = |up: &[u64], down: &[u64], voters: &[u64]| {
+        let members = members(up, down);
+        let all = BTreeSet::from_iter(members.iter().map(|it| it.id));
+        let now = magpie_raft::Members {
+            voters: ids(voters),
+            learners: &all - &ids(voters),
+            ..Default::default()
+        };
+        let spread = Spread::new(&members, &ids(up), &Zones::default(), 3);
+        let next = next_members(&members, &spread, &now, NodeId(1), |_| true);
+        next.map_or(now.voters, |(voters, _)| voters)
+    };
+    let five = &[1, 2, 3, 4, 5];
+    assert_eq!(voters_after(five, &[6, 7], five), ids(five));
+    assert_eq!(
+        voters_after(&[1, 2, 3, 4], &[5, 6, 7], five),
+        ids(&[1, 2, 3])
+    );
+    assert_eq!(
+        voters_after(&[1, 2, 4], &[3, 5, 6, 7], &[1, 2, 3]),
+        ids(&[1, 2, 4])
+    );
+    assert_eq!(voters_after(&[1, 2], &[3], &[1, 2, 3]), ids(&[1, 2, 3]));
 }
 
 #[test]

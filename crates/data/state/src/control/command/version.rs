@@ -30,6 +30,10 @@ impl Requirement {
         version: Version::PARTIAL_AVAILABILITY,
         feature: "marking a partition as unavailable",
     };
+    const REPLICATION_FACTOR: Self = Self {
+        version: Version::REPLICATION_FACTOR,
+        feature: "changing the replication factor",
+    };
     const REVOCATION_ENDS: Self = Self {
         version: Version::REVOCATION_ENDS,
         feature: "lifting a revocation",
@@ -157,6 +161,7 @@ impl ControlCommand {
                 marks: _,
                 confirmed: _,
             } => Some(Requirement::PARTIAL_AVAILABILITY),
+            Self::SetReplicationFactor { factor: _ } => Some(Requirement::REPLICATION_FACTOR),
             Self::Access(change) => of_access(change),
         }
     }

@@ -118,7 +118,7 @@ fn placed(layout: &Layout) -> ControlState {
 fn settle(state: &mut ControlState) -> usize {
     let mut copied = 0;
     for _ in 0..1000 {
-        let Some((partition, replicas)) = plan(state, &crate::control::Moves::default()) else {
+        let Some((partition, replicas)) = plan(state, &crate::control::Observed::default()) else {
             return copied;
         };
         if let Some(before) = state.placement.get(&partition) {

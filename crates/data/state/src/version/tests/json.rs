@@ -11,6 +11,7 @@ fn control_commands_keep_their_stored_names() {
         r#"{"Form":{"cluster":1,"settings":{"partitions":8,"replication_factor":3,"direct_filters":[]},"members":[],"version":2}}"#,
         r#"{"Join":{"member":{"id":7,"incarnation":{"counter":3,"nonce":4},"name":"a","cluster_addr":"a:1","http_addr":"a:2","mqtt_addr":"a:3","state":"down"},"replaces":null,"newest":2}}"#,
         r#"{"SetZone":{"node":7,"zone":"a"}}"#,
+        r#"{"SetReplicationFactor":{"factor":5}}"#,
         r#"{"RecordBackup":{"started_ms":5}}"#,
         r#"{"PrepareRaise":{"to":2,"attempt":9}}"#,
         r#""CancelRaise""#,
