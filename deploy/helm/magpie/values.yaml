@@ -234,7 +234,7 @@ restore:
   stateOnly: false
   # After stateOnly, with the nodes running and `enabled: false`: a Job sends the history from the same source to them.
   history: false
-  # Further arguments of magpie restore, such as [--partitions, 32, --resume-sessions].
+  # Further arguments of magpie restore, such as [--partitions, 32, --replication-factor, 5, --resume-sessions].
   extraArgs: []
 
 # Applies to the nodes and the jobs. If the platform assigns user ids, set runAsUser, runAsGroup and fsGroup to "".

@@ -128,7 +128,7 @@ impl Restore {
         &self.loader.plan
     }
 
-    /// Gives the new cluster this number of replicas of each partition, instead of the old one.
+    /// Gives the new cluster this number of replicas of each partition, instead of the old one. It must be 1 to 7.
     pub const fn set_replication_factor(&mut self, factor: u8) {
         self.loader.plan.replication_factor = factor;
     }
@@ -322,7 +322,7 @@ impl Loader {
         let node = NodeId(draw()?);
         self.control.split(self.plan.partitions, index);
         self.control
-            .restore_replication_factor(self.plan.replication_factor);
+            .set_replication_factor(self.plan.replication_factor);
         (self.control).restore(node, u128::from(draw()?) << 64 | u128::from(draw()?));
 
         let mut contents = Contents::default();

@@ -77,3 +77,33 @@ fn imported_messages_page_count_expire_and_can_be_removed() {
         .expect("DELETE /users/cy/data?messages=true", "", 200);
     assert_eq!(page(&node, 1, ""), "delete first");
 }
+
+#[test]
+fn a_restore_refuses_what_does_not_fit_into_memory_and_sets_the_replication_factor() {
+    let scratch = scratch_dir();
+    let home = scratch.path();
+    let data = "x".repeat(500);
+    let membership = |number: u32| {
+        let (user, filter) = (format!("u{}", number / 50), format!("chat/{number}"));
+        json!({"type": "membership", "user": user, "filter": filter, "data": data}).to_string()
+    };
+    let lines = Vec::from_iter((0..20_000).map(membership));
+    fs::write(home.join("chats"), lines.join("\n")).unwrap();
+    offline(home, "import chats --to backup --partitions 2", 0);
+
+    // An empty cluster needs 128 MiB, and these memberships take 11 MiB.
+    let restore = "restore backup --data-dir new --replication-factor 5 --memory-max";
+    let refusal = offline(home, &format!("{restore} 140MiB"), 1);
+    assert!(refusal.contains("--memory-max is only 140"), "{refusal}");
+    let restored = offline(home, &format!("{restore} 160MiB"), 0);
+    assert!(restored.contains("need about 14"), "{restored}");
+    let mut node = Node::at(home, "new", &[("cluster.chats", "true")]).started();
+    assert_eq!(node.http.get("/replication")["factor"], 5);
+    node.kill();
+
+    let restore = "restore --from-data-dir new --data-dir newer --yes --memory-max";
+    let refusal = offline(home, &format!("{restore} 140MiB"), 1);
+    assert!(refusal.contains("needs about 14"), "{refusal}");
+    let restored = offline(home, &format!("{restore} off"), 0);
+    assert!(restored.contains("replication factor is 5"), "{restored}");
+}

@@ -35,11 +35,6 @@ impl ControlState {
             .extend((before != partitions).then_some((index, before)));
     }
 
-    /// Sets the replication factor of the new cluster. Call [`restore`](Self::restore) next.
-    pub const fn restore_replication_factor(&mut self, factor: u8) {
-        self.settings.replication_factor = factor;
-    }
-
     /// Makes this the state of a new cluster, in which `node` has all partitions. Store the result by its
     /// [rows](crate::StateMachine::rows).
     ///
