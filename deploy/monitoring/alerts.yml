@@ -165,6 +165,22 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Partitions of {{ $labels.job }} with fewer replicas than its members allow: {{ $value }}. Run magpie ctl alarms for the remedy"
+      - alert: MagpieReplicasUnplaced
+        expr: max by (job) (magpie_replicas_pending{state="unplaced"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replicas of {{ $labels.job }} that fit on no node: {{ $value }}. Run magpie ctl alarms for the remedy"
+      # The delay spans a rolling restart and an ordinary rebuild. Fewer than three nodes or replicas never tolerate a failure.
+      - alert: MagpieNoFailureTolerated
+        expr: >-
+          max by (job) (magpie_failures_tolerated) == 0
+          and max by (job) (magpie_replication_factor) >= 3
+          and max by (job) (sum by (job, instance) (magpie_members)) >= 3
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "One more failure would stop a Raft group of {{ $labels.job }}. Run magpie ctl status to see why no rebuild has ended this"
       - alert: MagpieClusterSecretsDiffer
         expr: max by (job) (magpie_cluster_secret_mismatches{state!="refused"}) > 0
         for: 5m

@@ -29,6 +29,7 @@ pub(crate) mod question;
 mod rebalance;
 mod receivers;
 mod reload;
+mod replication;
 mod restore_history;
 mod retained;
 mod secrets;
@@ -78,6 +79,11 @@ enum Command {
     Secrets,
     /// Permanently remove a node that is down from the cluster
     Remove(nodes::RemoveArgs),
+    /// Show or change the number of replicas of each partition
+    ///
+    /// The replicas follow gradually, while clients stay connected. Before it lowers the factor, the command asks for confirmation on a terminal, and a
+    /// script needs --yes.
+    ReplicationFactor(replication::ReplicationArgs),
     /// Move clients and leaderships off the node before it is stopped
     ///
     /// Shows the effect first, and asks for confirmation on a terminal. In a cluster of three or more nodes, it is refused while another node is draining or
@@ -179,6 +185,7 @@ impl CtlArgs {
             Command::Secrets => secrets::secrets(&node, self.json),
             Command::Settings(args) => args.run(&node, self.json),
             Command::Remove(args) => args.run(&node, self.json),
+            Command::ReplicationFactor(args) => args.run(&node, self.json),
             Command::Drain(args) => args.run(&node, self.json),
             Command::Undrain(args) => args.run(&node, self.json),
             Command::Reload(_) => unreachable!("handled above"),

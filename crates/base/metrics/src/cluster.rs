@@ -53,6 +53,13 @@ crate::description::declare! {
     /// Partitions with fewer replicas than the replication factor and the members allow. A replica counts once it has copied its history, and while
     /// its member is down.
     PARTITIONS_UNDER_REPLICATED: Gauge = "magpie_partitions_under_replicated";
+    /// How many more nodes may fail before some Raft group loses its majority. Only voters that respond and have caught up count.
+    FAILURES_TOLERATED: Gauge = "magpie_failures_tolerated";
+    /// Replicas that are on a member that is `down`, are `copying`, are `missing` or `surplus` by the replication factor, or are `unplaced` because
+    /// they fit on no node. One replica can be in several states.
+    REPLICAS_PENDING: Gauge(state) = "magpie_replicas_pending";
+    /// The number of replicas that each partition should have.
+    REPLICATION_FACTOR: Gauge = "magpie_replication_factor";
     /// Committed entries that this node has not applied.
     RAFT_APPLY_LAG_ENTRIES: Gauge(group) = "magpie_raft_apply_lag_entries";
     /// Entries in this node's log that are not committed.

@@ -123,8 +123,21 @@ fn print_status(status: &ErasureStatus) {
             "expired messages stay on the disks while cluster time is held: see `magpie ctl alarms`, and flush after the hold"
         );
     }
+    let is_listed = |node: &&String| {
+        status
+            .partitions
+            .iter()
+            .any(|it| it.waiting_for.contains(node))
+    };
+    for node in status.waiting_for.iter().filter(|node| !is_listed(node)) {
+        println!(
+            "{node} may have erased messages in its former replicas. It clears its disk when it runs; if it is lost, remove it and destroy its disk"
+        );
+    }
     if status.partitions.is_empty() {
-        println!("no erased message is on a disk");
+        if status.waiting_for.is_empty() {
+            println!("no erased message is on a disk");
+        }
         return;
     }
     let mut table = Table::new(&["PARTITION", "PENDING", "OLDEST", "WAITING FOR"]);

@@ -26,7 +26,14 @@ pub(crate) const GROUPS: [(&str, &[&str]); 7] = [
     ),
     (
         "Maintenance",
-        &["drain", "undrain", "rebalance", "upgrade", "remove"],
+        &[
+            "drain",
+            "undrain",
+            "rebalance",
+            "upgrade",
+            "remove",
+            "replication-factor",
+        ],
     ),
     (
         "Backup and recovery",

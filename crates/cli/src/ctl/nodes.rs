@@ -81,11 +81,18 @@ pub(super) struct RemoveArgs {
     /// Remove it even if it may have the only copy of some history or queued messages, which are then lost
     #[arg(long)]
     force: bool,
+    /// Remove it even if some of its replicas fit on no other node
+    #[arg(long)]
+    without_room: bool,
 }
 
 impl RemoveArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
-        let removal = node.remove_node(&self.node, &RemoveOptions { force: self.force });
+        let options = RemoveOptions {
+            force: self.force,
+            without_room: self.without_room,
+        };
+        let removal = node.remove_node(&self.node, &options);
         if removal.send_if_found()?.is_none() {
             bail!(
                 "the cluster has no node \"{}\"; magpie ctl nodes lists them",

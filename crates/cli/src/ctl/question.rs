@@ -9,6 +9,17 @@ pub(crate) fn can_be_asked() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
+/// Asks the operator to accept a risk.
+///
+/// # Errors
+/// If the answer is not yes, or there is no terminal.
+pub(crate) fn accept_risk(risk: &str) -> anyhow::Result<()> {
+    if !can_be_asked() {
+        bail!("{risk}. Nothing was changed: confirm it with --yes");
+    }
+    confirm(&format!("Warning: {risk}. Continue?"))
+}
+
 /// Asks on standard error, so that standard output stays what `--json` says.
 ///
 /// # Errors

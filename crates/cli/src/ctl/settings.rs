@@ -1,6 +1,5 @@
 //! `ctl settings`.
 
-use anyhow::bail;
 use clap::{Args, Subcommand};
 use magpie_admin::api::settings::{SettingsChange, Source};
 use magpie_admin_client::NodeHttp;
@@ -91,10 +90,7 @@ fn confirm_risk(node: &NodeHttp, mut request: SettingsChange) -> anyhow::Result<
         ))
     });
     let Some(risk) = risk else { return Ok(false) };
-    if !question::can_be_asked() {
-        bail!("{risk}. Nothing was changed: confirm it with --yes");
-    }
-    question::confirm(&format!("Warning: {risk}. Continue?"))?;
+    question::accept_risk(&risk)?;
     Ok(true)
 }
 

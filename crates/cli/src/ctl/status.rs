@@ -66,6 +66,7 @@ fn text(status: &Status) -> String {
     if let Some(memory) = &status.memory {
         text += &format!("memory   {memory}\n");
     }
+    text += &margin(status);
     let split = ForeignSeed::problem(&status.foreign_seeds);
     if let Some(split) = split.filter(|split| *split != status.not_ready) {
         text += &format!("alarm    {split}\n");
@@ -147,6 +148,36 @@ fn text(status: &Status) -> String {
         ]);
     }
     text += &format!("\n{table}");
+    text
+}
+
+/// The lines about the failures that the cluster tolerates, and about the replicas that are not in place.
+fn margin(status: &Status) -> String {
+    let (Some(failures), Some(replication)) = (status.failures_tolerated, &status.replication)
+    else {
+        return String::new();
+    };
+    let margin = match failures {
+        0 => format!(
+            "no more node may fail; groups at risk: {}",
+            status.weakest_groups.join(", ")
+        ),
+        1 => String::from("1 more node may fail"),
+        _ => format!("{failures} more nodes may fail"),
+    };
+    let mut text = format!(
+        "margin   {margin} (replication factor {})\n",
+        replication.factor
+    );
+    for line in &replication.summary {
+        text += &format!("replicas {line}\n");
+    }
+    if !status.unavailable_partitions.is_empty() {
+        let numbers = Vec::from_iter(status.unavailable_partitions.iter().map(u16::to_string));
+        let numbers = numbers.join(", ");
+        text +=
+            &format!("alarm    unavailable partitions: {numbers}. Start the nodes that are down\n");
+    }
     text
 }
 

@@ -51,7 +51,7 @@ fn settings_that_a_formed_cluster_ignores_are_warned_of() {
     ]);
     for warning in [
         "partitions: 3 is ignored, because the cluster was formed with 2",
-        "replication_factor: 5 is ignored, because the cluster was formed with 3",
+        "replication_factor: 5 is ignored, because it applies only when a cluster forms, and the last factor that this node knows is 3",
         r#"direct_filters: ["a"] is ignored, because the cluster was formed with ["a", "b"]"#,
     ] {
         assert!(log.contains(warning), "{log}");

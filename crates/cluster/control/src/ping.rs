@@ -232,7 +232,10 @@ impl Pinger {
             led: self.members.led_here(),
             hosted: control.into_iter().chain(partitions).collect(),
             is_draining: self.health.is_draining(),
-            is_recovering: self.announcer.registry.is_recovering(),
+            is_recovering: self
+                .announcer
+                .registry
+                .is_recovering_except(&self.members.unavailable_groups()),
             load: Some(self.loads.own_load().into()),
             newest: supported_versions.newest.0,
             confirmed: supported_versions.confirmed,

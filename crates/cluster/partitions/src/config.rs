@@ -229,7 +229,7 @@ impl Config {
         }
     }
 
-    /// The settings that have no effect, because the cluster was formed with other values.
+    /// The settings that have no effect, because the cluster has other values.
     pub fn ignored(&self, formed: &Settings) -> Vec<ConfigError> {
         let filters = |list: &[String]| format!("{:?}", Vec::from_iter(BTreeSet::from_iter(list)));
         let values = [
@@ -252,11 +252,18 @@ impl Config {
         let differing = values.into_iter().filter(|(_, own, formed)| own != formed);
         let ignored = differing.map(|(key, own, formed)| ConfigError {
             key,
-            problem: format!(
-                "{own} is ignored, because the cluster was formed with {formed} and keeps that value; set it to {formed} on this node, or form a new \
-                 cluster from empty data directories{}",
-                if key == "partitions" { ", or raise it with `magpie restore --partitions`" } else { "" }
-            ),
+            problem: match key {
+                // The factor may have changed while this node was down.
+                "replication_factor" => format!(
+                    "{own} is ignored, because it applies only when a cluster forms, and the last factor that this node knows is {formed}; \
+                     `magpie ctl replication-factor` shows and changes it. Set the same value on this node"
+                ),
+                _ => format!(
+                    "{own} is ignored, because the cluster was formed with {formed} and keeps that value; set it to {formed} on this node, or form a new \
+                     cluster from empty data directories{}",
+                    if key == "partitions" { ", or raise it with `magpie restore --partitions`" } else { "" }
+                ),
+            },
         });
         ignored.collect()
     }

@@ -109,6 +109,12 @@ impl Registry {
         flag.load(Ordering::Acquire)
     }
 
+    /// As [`is_recovering`](Self::is_recovering), apart from the `leaderless` groups, which cannot catch up.
+    #[must_use]
+    pub fn is_recovering_except(&self, leaderless: &[GroupId]) -> bool {
+        self.is_recovering() && (!self.is_open() || self.has_replica_behind(leaderless))
+    }
+
     /// Whether this node has lost entries that it had acknowledged, and has not caught up since.
     #[must_use]
     pub fn is_rolled_back(&self) -> bool {

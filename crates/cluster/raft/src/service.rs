@@ -138,6 +138,12 @@ impl Registry {
         self.has_groups.send_replace(true);
     }
 
+    pub(super) fn has_replica_behind(&self, except: &[GroupId]) -> bool {
+        let groups = self.groups.read().clone();
+        let mut groups = groups.iter();
+        groups.any(|(group, it)| !except.contains(&GroupId(*group)) && it.guard().is_behind())
+    }
+
     pub(super) fn handlers(&self) -> Vec<Arc<dyn Handler>> {
         self.groups.read().values().cloned().collect()
     }

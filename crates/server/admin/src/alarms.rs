@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use magpie_access::ApiKey;
 use magpie_broker::Resender;
-use magpie_cluster::{ForeignSeed, GroupStatus, Readiness, Status};
+use magpie_cluster::{ForeignSeed, GroupStatus, Healing, Readiness, Status};
 use magpie_state::ClientId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 mod ceiling;
 mod certificates;
 mod counters;
+mod healing;
 mod history;
 mod kind;
 mod limits;
@@ -32,6 +33,7 @@ mod zones;
 pub(crate) use ceiling::of_unfit_replicas;
 pub(crate) use counters::Counts;
 use counters::RISING;
+pub(crate) use healing::lacking;
 pub(crate) use history::of_history;
 pub(crate) use kind::Kind;
 pub(crate) use limits::of_access_limits;
@@ -77,7 +79,7 @@ pub struct Alarm {
     /// A stable identifier of the condition, such as `node_down`. Later releases add kinds.
     #[cfg_attr(test, schemars(with = "String"))]
     pub(crate) kind: Kind,
-    /// The other node of `link_relayed` and `link_broken`, the setting of `limit_nearly_reached`, the largest part of `memory_low`, or the listener of an alarm about its own certificate or its revocation list; otherwise null.
+    /// The other node of `link_relayed` and `link_broken`, the setting of `limit_nearly_reached`, the largest part of `memory_low`, what the replicas of `replicas_unplaced` lack, or the listener of an alarm about its own certificate or its revocation list; otherwise null.
     pub(crate) subject: Option<String>,
 }
 
@@ -137,13 +139,14 @@ impl Watched {
 /// The alarms that one node raises, about itself and about the cluster.
 pub(crate) fn of_node(
     status: &Status,
+    healing: &Healing,
     readiness: &Readiness,
     is_draining: bool,
     watched: &Watched,
     now: &Counts,
     now_s: u64,
 ) -> Vec<Alarm> {
-    let mut alarms = of_cluster(status);
+    let mut alarms = of_cluster(status, healing);
     alarms.extend(nodes::of_secrets(status));
     alarms.extend(nodes::of_relays(status));
     alarms.extend(nodes::of_broken_links(status));
@@ -306,25 +309,29 @@ pub(crate) fn of_api_key(key: &ApiKey, now_ms: u64) -> Option<Alarm> {
 }
 
 /// The alarms that every node raises with the same text.
-fn of_cluster(status: &Status) -> Vec<Alarm> {
+fn of_cluster(status: &Status, healing: &Healing) -> Vec<Alarm> {
     let is_led = |group: &GroupStatus| group.has_quorum && group.leader.is_some();
-    let down = match status.groups.iter().all(is_led) && status.unavailable.is_empty() {
-        true => {
-            "is down, and one more failure may stop the cluster: start it again, or remove it if it will never return"
-        }
-        false => "is down: start it again",
-    };
+    let are_all_led = status.groups.iter().all(is_led) && status.unavailable.is_empty();
     let unreachable =
         "does not answer other nodes: start it again, or check the network between the nodes";
     let mut alarms = Vec::new();
     for member in &status.members {
-        let (kind, text) = match (member.state.as_str(), member.reachable) {
-            ("down", _) => (Kind::NodeDown, down),
-            (_, false) => (Kind::NodeUnreachable, unreachable),
-            (_, true) => continue,
-        };
-        let alarm = Alarm::about_node(&member.name, kind, Severity::Critical, text);
-        alarms.push(alarm);
+        if member.state == "down" {
+            alarms.push(healing::of_down_member(
+                member,
+                status,
+                healing,
+                are_all_led,
+            ));
+        } else if !member.reachable {
+            let kind = Kind::NodeUnreachable;
+            alarms.push(Alarm::about_node(
+                &member.name,
+                kind,
+                Severity::Critical,
+                unreachable,
+            ));
+        }
     }
     alarms.extend(outages::of_partitions(status));
     let is_marked = |group: &GroupStatus| {
@@ -350,7 +357,8 @@ fn of_cluster(status: &Status) -> Vec<Alarm> {
         };
         alarms.push(Alarm::about_cluster(kind, Severity::Critical, text));
     }
-    alarms.extend(nodes::of_replicas(status));
+    alarms.extend(nodes::of_replicas(status, healing));
+    alarms.extend(healing::of_unplaced(status, healing));
     alarms.extend(zones::of_zones(status));
     alarms
 }
@@ -358,9 +366,11 @@ fn of_cluster(status: &Status) -> Vec<Alarm> {
 #[cfg(test)]
 mod tests {
     use magpie_cluster::{
-        LogStatus, MemberStatus, PartitionContents, QueryError, SecretRefusals, ZoneStatus,
+        DownMember, LogStatus, MemberStatus, Obstacle, PartitionContents, QueryError, Rebuild,
+        SecretRefusals, Unplaced, ZoneStatus,
     };
     use magpie_state::control::Slowness;
+    use magpie_state::{NodeId, PartitionId};
 
     use super::*;
     use crate::peer_query::Gathered;
@@ -435,6 +445,7 @@ mod tests {
         let counts = Counts::of(metrics, &status.groups);
         let found = of_node(
             status,
+            &Healing::default(),
             &Readiness::Ready,
             false,
             watched,
@@ -461,7 +472,15 @@ mod tests {
     fn the_alarm_for_a_slow_node_replaces_its_symptoms_only() {
         let report = |status: &Status, readiness: Readiness| {
             let counts = Counts::default();
-            let alarms = of_node(status, &readiness, false, &Watched::default(), &counts, 0);
+            let alarms = of_node(
+                status,
+                &Healing::default(),
+                &readiness,
+                false,
+                &Watched::default(),
+                &counts,
+                0,
+            );
             (status.node_name.clone(), Ok(alarms))
         };
         let mut sick = status();
@@ -565,6 +584,45 @@ mod tests {
             "history is still being copied to node2.",
         )];
         check(&status, &Watched::default(), "", &expected);
+    }
+
+    #[test]
+    fn the_alarms_follow_the_rebuild_of_a_node() {
+        let node = NodeId(2);
+        let mut status = status();
+        status.members[1].id = node.to_string();
+        status.members[1].state = "down".into();
+        let alarms = |status: &Status, rebuild, unplaced: &[u16]| {
+            let unplaced = unplaced.iter().map(|it| Unplaced {
+                partition: PartitionId(*it),
+                obstacle: Obstacle::Memory,
+            });
+            let down = DownMember {
+                node,
+                down_for: Duration::ZERO,
+                partitions: Vec::new(),
+                rebuild,
+            };
+            let healing = Healing {
+                down: vec![down],
+                unplaced: unplaced.collect(),
+                ..Healing::default()
+            };
+            of_cluster(status, &healing)
+        };
+        let waiting = alarms(&status, Rebuild::StartsIn(Duration::from_secs(9)), &[]);
+        assert_eq!(waiting, alarms(&status, Rebuild::Running, &[]));
+        assert_eq!(waiting[0].severity, Severity::Critical);
+        assert_eq!(
+            alarms(&status, Rebuild::Emptied, &[])[0].severity,
+            Severity::Warning
+        );
+        status.under_replicated = vec![1, 4];
+        let blocked = alarms(&status, Rebuild::Blocked, &[1, 4]);
+        let kinds = Vec::from_iter(blocked.iter().map(|it| it.kind.clone()));
+        assert_eq!(kinds, [Kind::NodeDown, Kind::ReplicasUnplaced]);
+        assert!(blocked[1].text.contains("partitions 1, 4 fit nowhere"));
+        assert!(blocked[1].text.contains("memory_max"));
     }
 
     #[test]

@@ -38,6 +38,7 @@ mod publish;
 pub mod rebalance;
 pub mod receivers;
 pub mod reload;
+pub mod replication;
 pub(crate) mod resources;
 pub mod restore;
 pub mod retained;
@@ -82,6 +83,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
                 top::routes,
                 traffic::routes,
                 nodes::routes,
+                replication::routes,
                 resources::routes,
                 latency::routes,
                 drain::routes,

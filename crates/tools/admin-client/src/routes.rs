@@ -40,6 +40,9 @@ routes! {
     fn top() = GET "/top" => top::TopList;
     fn nodes() = GET "/nodes" => nodes::NodeList;
     fn remove_node(id) = DELETE "/nodes/{id}", query: nodes::RemoveOptions => ();
+    fn replication() = GET "/replication" => replication::Replication;
+    fn set_replication_factor() = PUT "/replication", body: replication::ReplicationChange
+        => replication::Replication;
     fn preview_drain() = GET "/drain", query: Target => drain::DrainPreview;
     fn drain() = POST "/drain", query: drain::DrainOptions => ();
     fn undrain() = DELETE "/drain", query: Target => ();

@@ -129,6 +129,8 @@ def test_a_dead_node_is_reported_in_words(page, nodes):
     page.open("overview")
     text = "is down, and one more failure may stop the cluster"
     wait_until("a dead node is told", 40, lambda: text in page.text(), every=0.5)
+    page.see("No more node may fail")
+    page.see("no node is spare")
 
 
 def test_at_390_pixels_nothing_is_cut_off(page):

@@ -23,6 +23,9 @@ def test_all_nodes_agree_on_the_cluster(operator: Operator) -> None:
     operator.always("GET /history", itemgetter("missing"), [])
     operator.always("top", lambda it: any(column("limits", "missing_partitions")(it)), False)
     operator.always("secrets", itemgetter("agree"), True)
+    assert operator.ctl("replication-factor 3")["factor"] == 3
+    operator.always("replication-factor", itemgetter("factor", "down"), (3, []))
+    operator.refuses("replication-factor 1", "confirm it with --yes")
     operator.always("GET /upgrade", itemgetter("to"), None)
     operator.refuses("upgrade", "no node knows a newer one")
     operator.refuses("upgrade --cancel", "no data format upgrade is prepared")

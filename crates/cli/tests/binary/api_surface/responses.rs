@@ -455,6 +455,16 @@ fn nodes(api: &mut Api, cluster: &mut Cluster) {
     api.list("GET /settings", "settings");
     let change = json!({ "set": { "cluster.message_hold_age": "1h" }, "dry_run": true });
     api.call("POST /settings", &change, 200);
+    let raised = api.call("PUT /replication", &json!({ "factor": 5 }), 200);
+    assert_eq!(raised["factor"], 5);
+    api.call("PUT /replication", &json!({ "factor": 8 }), 400);
+    api.call("PUT /replication", &json!({ "factor": 3 }), 409);
+    api.call(
+        "PUT /replication",
+        &json!({ "factor": 3, "confirm": true }),
+        200,
+    );
+    assert_eq!(api.call("GET /replication", &NO_BODY, 200)["factor"], 3);
     api.call("POST /upgrade", &NO_BODY, 409);
     api.call("DELETE /upgrade", &NO_BODY, 409);
     api.call("DELETE /nodes/node3", &NO_BODY, 409);
@@ -476,7 +486,10 @@ fn nodes(api: &mut Api, cluster: &mut Cluster) {
     });
     api.list("GET /alarms", "alarms");
     api.list("GET /top", "limits");
-    api.call("GET /status", &NO_BODY, 200);
+    let status = api.call("GET /status", &NO_BODY, 200);
+    assert_eq!(status["failures_tolerated"], 0);
+    assert_eq!(status["replication"]["down"][0]["rebuild"], "no_spare_node");
+    api.call("POST /drain", &NO_BODY, 409);
     api.delete("/nodes/node3", 204);
     // Without a quorum.
     cluster.nodes[1].kill();

@@ -1,6 +1,7 @@
 //! The two checks that keep a rolling restart from taking a majority: whether this node may stop, and whether it counts again after a start.
 //!
 //! Both read the leaders' reports from the ping replies, so they cover groups that have no replica on this node.
+//! Both skip the unavailable partitions, because waiting would not help those.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -17,7 +18,8 @@ impl Health {
     /// returns until the next start or rollback: a replica that moves here later keeps its old
     /// voter until it has caught up.
     pub fn sync_objection(&self) -> Option<String> {
-        if self.announcer.registry.is_recovering() {
+        let unavailable = self.members.unavailable_groups();
+        if self.announcer.registry.is_recovering_except(&unavailable) {
             return Some(String::from(
                 "the node is still catching up with committed entries",
             ));
@@ -32,6 +34,7 @@ impl Health {
             let groups = placed.map(|(partition, _)| group_of(*partition));
             (state.members().keys().copied().collect(), groups.collect())
         });
+        groups.retain(|group| !unavailable.contains(group));
         groups.push(CONTROL);
         let pending = groups.into_iter().find(|group| {
             let report = self.members.peers.report_of(*group);
@@ -74,7 +77,10 @@ impl Health {
     }
 
     fn majority_objection(&self) -> Option<String> {
-        self.all_groups().into_iter().find_map(|group| {
+        let unavailable = self.members.unavailable_groups();
+        let mut groups = self.all_groups();
+        groups.retain(|group| !unavailable.contains(group));
+        groups.into_iter().find_map(|group| {
             // An outdated report counts too, because the group may be electing a leader.
             let report = self.members.peers.report_of(group)?;
             let responds = |node| self.members.hears(node);

@@ -15,7 +15,7 @@ use magpie_state::{NodeId, PartitionId};
 use crate::members::Members;
 
 /// The work that is left until every partition has its number of live replicas.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Healing {
     /// The replication factor as it was set. A cluster with fewer members has a replica on each.
     pub replication_factor: u8,

@@ -32,6 +32,12 @@ impl Members {
         })
     }
 
+    /// The groups of the partitions that are marked as unavailable. They have no leader to report on them.
+    pub(crate) fn unavailable_groups(&self) -> Vec<GroupId> {
+        self.control
+            .state(|state| state.unavailable().keys().copied().map(group_of).collect())
+    }
+
     /// A voter counts if it responds and has caught up. A group that has lost its majority, or has
     /// had no leader since this node started, tolerates nothing.
     fn failures_tolerated(&self, group: GroupId) -> u32 {

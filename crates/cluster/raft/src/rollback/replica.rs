@@ -72,7 +72,7 @@ impl ReplicaGuard {
         self.lineage.lock().is_forked_from(other)
     }
 
-    pub(super) fn is_behind(&self) -> bool {
+    pub(crate) fn is_behind(&self) -> bool {
         self.lineage.lock().last() < *self.committed.lock()
     }
 

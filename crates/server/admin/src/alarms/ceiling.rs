@@ -40,7 +40,7 @@ pub(super) fn of_ceilings(status: &Status) -> impl Iterator<Item = Alarm> {
 /// The alarm for replicas that a node has not started, because they do not fit into its memory.
 pub(crate) fn of_unfit_replicas(node: &str, count: usize) -> Option<Alarm> {
     let text = format!(
-        "has no memory for {count} of its replicas, so those partitions lack a copy: raise its memory limit to that of the other nodes, and restart it"
+        "has no memory for {count} of its replicas, so those partitions lack a copy: raise its memory limit and restart it, or add a node that can take them"
     );
     (count > 0).then(|| {
         Alarm::about_node(node, Kind::MemoryLow, Severity::Critical, text).with_subject("replicas")

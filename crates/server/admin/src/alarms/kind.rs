@@ -62,6 +62,7 @@ pub(crate) enum Kind {
     ReloadFailed,
     ReplicaRolledBack,
     ReplicasDiffer,
+    ReplicasUnplaced,
     RevocationListOutdated,
     RoutesRefused,
     SecretRefused,

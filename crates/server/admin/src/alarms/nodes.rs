@@ -1,12 +1,19 @@
 //! Alarms about missing replicas, relayed or broken links, and about cluster secrets that differ between nodes.
 
-use magpie_cluster::{BrokenLink, SecretMatch, Status};
+use magpie_cluster::{BrokenLink, Healing, SecretMatch, Status};
 
 use super::{Alarm, Kind, NAMED_MAX, Severity};
 
-/// The alarm for under-replicated partitions, if there are any.
-pub(super) fn of_replicas(status: &Status) -> Option<Alarm> {
-    let partitions = &status.under_replicated[..];
+/// The alarm for under-replicated partitions, if there are any. Those whose replicas fit nowhere have their own.
+pub(super) fn of_replicas(status: &Status, healing: &Healing) -> Option<Alarm> {
+    let mut partitions = status.under_replicated.clone();
+    partitions.retain(|partition| {
+        healing
+            .unplaced
+            .iter()
+            .all(|it| it.partition.0 != *partition)
+    });
+    let partitions = &partitions[..];
     let subject = match partitions {
         [] => return None,
         [one] => format!("Partition {one} has"),

@@ -56,6 +56,7 @@ impl PeerQuery for AlarmsQuery {
         let now_ms = state.clock().now_ms();
         let mut alarms = of_node(
             &status,
+            &state.cluster()?.members.healing(),
             &state.readiness(),
             state.is_draining(),
             &state.watched,

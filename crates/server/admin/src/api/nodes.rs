@@ -29,7 +29,7 @@ pub(super) fn routes() -> Vec<Route> {
             .parameter("id", "The id of the node, or its name if that is unique.")
             .response(204, "The member is removed.")
             .response(404, "There is no such member.")
-            .response(409, "The member is not down, the cluster may still need its data, or the name is ambiguous.")
+            .response(409, "The member is not down, the cluster may still need its data, its replicas fit on no other node, or the name is ambiguous.")
             .response(500, "The member has a malformed id.")
             .response(
                 503,
@@ -123,6 +123,10 @@ pub struct RemoveOptions {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[cfg_attr(test, schemars(!skip_serializing_if))]
     pub force: bool,
+    /// Remove the member even if some of its replicas fit on no other node. Those partitions then have fewer replicas.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[cfg_attr(test, schemars(!skip_serializing_if))]
+    pub without_room: bool,
 }
 
 async fn list(State(state): State<SharedState>) -> Result<Json<NodeList>, ApiError> {
@@ -178,7 +182,10 @@ impl From<&magpie_cluster::Load> for Load {
 async fn remove(
     State(state): State<SharedState>,
     Path(id): Path<String>,
-    Query(RemoveOptions { force }): Query<RemoveOptions>,
+    Query(RemoveOptions {
+        force,
+        without_room,
+    }): Query<RemoveOptions>,
 ) -> Result<(Extension<Details>, StatusCode), ApiError> {
     let cluster = state.member_cluster()?;
     let member = find(cluster, &id)?;
@@ -192,9 +199,9 @@ async fn remove(
     }
     cluster
         .removal
-        .remove_member(id_of(&member)?, force, false)
+        .remove_member(id_of(&member)?, force, without_room)
         .await?;
-    let details = Details(json!({ "force": force }));
+    let details = Details(json!({ "force": force, "without_room": without_room }));
     Ok((Extension(details), StatusCode::NO_CONTENT))
 }
 

@@ -171,16 +171,26 @@ pub(crate) fn objection(state: &state::State) -> Option<String> {
         return None;
     }
     let serves = |it: &MemberStatus| it.reachable && !it.draining && !it.set_aside;
-    if !node.cluster().status().members.iter().all(serves) {
+    if !members(node.cluster()).iter().all(serves) {
         node.shedding().open();
         return None;
     }
     Some("a rebalance sends new clients to other nodes".to_owned())
 }
 
+/// The members that should have clients. One that is down and has no replicas left is not expected back soon.
+fn members(cluster: &Cluster) -> Vec<MemberStatus> {
+    let mut members = cluster.status().members;
+    for down in cluster.members.healing().down {
+        if down.partitions.is_empty() {
+            members.retain(|member| member.id != down.node.to_string());
+        }
+    }
+    members
+}
+
 async fn survey(cluster: &Cluster, expected: usize) -> Result<Vec<Part<MemberStatus>>, ApiError> {
-    let members = cluster.status().members.into_iter();
-    let loads = members.map(|member| async move {
+    let loads = members(cluster).into_iter().map(|member| async move {
         let load = ask(cluster, &member, LoadQuery {}).await;
         load.map(|load| (member, load))
     });

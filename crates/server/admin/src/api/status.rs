@@ -12,6 +12,7 @@ use magpie_cluster::{ForeignSeed, GroupStatus, Readiness};
 use serde::{Deserialize, Serialize};
 
 use super::nodes;
+use super::replication::Replication;
 use super::target::{self, AMBIGUOUS, Targets, UNKNOWN};
 use crate::error::ApiError;
 use crate::extract::Query;
@@ -83,6 +84,15 @@ pub struct Status {
     /// Seeds of this node that belong to another cluster. Any entry means that the cluster is split.
     #[cfg_attr(test, schemars(with = "Vec<schema::ForeignSeed>"))]
     pub foreign_seeds: Vec<ForeignSeed>,
+    /// How many more nodes may fail before some Raft group loses its majority. It is 0 if one has lost it, and null until the cluster is formed.
+    #[serde(default)]
+    pub failures_tolerated: Option<u32>,
+    /// The Raft groups that tolerate no more failures than that: `control`, or the numbers of partitions.
+    #[serde(default)]
+    pub weakest_groups: Vec<String>,
+    /// The replication factor, and the progress of rebuilds; null until the cluster is formed.
+    #[serde(default)]
+    pub replication: Option<Replication>,
     /// The partitions with fewer replicas than the replication factor and the members allow. A replica counts once it has copied its history, and while its member is down.
     pub under_replicated_partitions: Vec<u16>,
     /// The partitions that have lost their majority. The requests that need them fail at once.
@@ -261,6 +271,12 @@ fn of_this_node(state: &state::State) -> Result<Status, ApiError> {
     let count = |of: fn(&Totals) -> usize| totals.as_ref().map_or(0, of);
     // Not the readiness in `status`: a draining node is not ready, whatever the cluster reports.
     let readiness = state.readiness();
+    let weakest = status.margin.iter().flat_map(|margin| {
+        let control = margin.is_control_weakest.then(|| String::from("control"));
+        control
+            .into_iter()
+            .chain(margin.weakest_partitions.iter().map(u16::to_string))
+    });
     Ok(Status {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         uptime_s: state.started.elapsed().as_secs(),
@@ -293,6 +309,9 @@ fn of_this_node(state: &state::State) -> Result<Status, ApiError> {
             space: status.log.space,
         },
         foreign_seeds: status.foreign_seeds,
+        failures_tolerated: status.margin.as_ref().map(|it| it.failures),
+        weakest_groups: weakest.collect(),
+        replication: status.margin.is_some().then(|| Replication::of(cluster)),
         under_replicated_partitions: status.under_replicated,
         unavailable_partitions: status.unavailable,
         missing_history: status.missing_history,

@@ -104,8 +104,9 @@ function remove(node) {
   return dialog({
     title: `Remove ${node.name} from the cluster?`,
     text: 'Other nodes take over its replicas, and its data directory can never be used again. If the node can be recovered, restart it instead.',
+    fields: [tick('Remove it even if some of its replicas fit on no other node', { name: 'without_room' })],
     yes: 'Remove the node',
     isDangerous: true,
-    submit: () => ask(one('nodes', node.id), { method: 'DELETE' }),
+    submit: ({ without_room: isForced }) => ask(path(one('nodes', node.id), isForced ? { without_room: true } : {}), { method: 'DELETE' }),
   });
 }

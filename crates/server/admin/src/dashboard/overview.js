@@ -29,6 +29,7 @@ export async function show(main, { signal }) {
   const alarms = make('div', { 'aria-live': 'polite' });
   const tiles = Object.fromEntries(TILES.map(([key]) => [key, make('b', {}, '–')]));
   const nodes = make('div', { class: 'card' });
+  const margin = make('p', {});
   const groups = make('div', { class: 'card' });
   const messages = chart('Messages', 'messages / s', [{ key: 'received', title: 'in' }, { key: 'sent', title: 'out' }, { key: 'dropped', title: 'dropped' }], perSecond);
   const clients = chart('Clients', 'clients', [{ key: 'clients', title: 'connected' }], count);
@@ -64,7 +65,7 @@ export async function show(main, { signal }) {
   main.append(make('h1', {}, 'Overview'), alarms,
     make('div', { class: 'tiles' }, TILES.map(([key, text]) => make('div', { class: 'card tile' }, tiles[key], make('span', {}, text)))),
     make('div', { class: 'row spread' }, backup, choice), make('div', { class: 'columns' }, messages.element, clients.element),
-    make('h2', {}, 'Nodes'), nodes, make('h2', {}, 'Latency of the last 5 minutes'), latency(signal), make('h2', {}, 'Resources'), resources(signal),
+    make('h2', {}, 'Nodes'), margin, nodes, make('h2', {}, 'Latency of the last 5 minutes'), latency(signal), make('h2', {}, 'Resources'), resources(signal),
     make('details', {}, make('summary', {}, 'Partitions'), groups));
 
   async function lookAtNodes() {
@@ -94,6 +95,7 @@ export async function show(main, { signal }) {
       while (live.length > SPANS[0][1] * MINUTE_MS / LIVE_EVERY_MS) live.shift();
       if (minutes === SPANS[0][1]) drawCharts();
       showNodes(nodes, rows, status, lookAtNodes);
+      showMargin(margin, status);
       showGroups(groups, status);
       backup.textContent = lastBackup(status);
     } catch (error) {
@@ -175,6 +177,15 @@ function rates(before, now, id) {
   const seconds = (now.at - before.at) / 1000;
   if (!then || !load || seconds * 1000 < RATE_OVER_MS_MIN || load.uptime_s < then.uptime_s) return {};
   return Object.fromEntries(Object.entries(COUNTED).map(([key, counted]) => [key, Math.max(0, load[counted] - then[counted]) / seconds]));
+}
+
+/** How many more nodes may fail, and the progress of rebuilds. A node of the previous release reports neither. */
+function showMargin(place, { failures_tolerated: failures, replication, unavailable_partitions: unavailable = [] }) {
+  if (!replication) return place.replaceChildren();
+  const margin = failures ? `${some(failures, 'more node')} may fail` : 'No more node may fail';
+  const lines = unavailable.length ? [`unavailable partitions: ${unavailable.join(', ')}`, ...replication.summary] : replication.summary;
+  return place.replaceChildren(make('strong', { class: failures ? 'good' : 'warn' }, margin), ` (replication factor ${replication.factor})`,
+    ...lines.flatMap((line) => [make('br', {}), line]));
 }
 
 function showGroups(place, status) {

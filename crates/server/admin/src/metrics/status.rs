@@ -20,6 +20,7 @@ pub(super) fn text(readiness: &Readiness, cluster: Option<&Cluster>) -> String {
         if let Some((cluster, status)) = cluster.zip(status.as_ref()) {
             report(status);
             report_slowness(status);
+            report_healing(cluster, status);
             report_access(cluster);
             report_store(cluster);
             report_backups(cluster);
@@ -43,6 +44,28 @@ fn report_time(cluster: &Cluster) {
     metrics::CLOCK_AGREED.set(f64::from(cluster.clock.is_agreed()));
     metrics::CLOCK_OFFSET_SECONDS.set(ahead_ms as f64 / 1000.0);
     metrics::CLOCK_HELD_JUMP_SECONDS.set(jump_ms as f64 / 1000.0);
+}
+
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "a gauge needs no more than 52 bits"
+)]
+fn report_healing(cluster: &Cluster, status: &Status) {
+    // Until the cluster is formed, 0 would be a false alarm.
+    let Some(margin) = &status.margin else { return };
+    let healing = cluster.members.healing();
+    metrics::FAILURES_TOLERATED.set(f64::from(margin.failures));
+    metrics::REPLICATION_FACTOR.set(f64::from(healing.replication_factor));
+    let down: usize = healing.down.iter().map(|it| it.partitions.len()).sum();
+    for (state, count) in [
+        ("down", down),
+        ("copying", healing.copies.len()),
+        ("missing", healing.missing),
+        ("surplus", healing.surplus),
+        ("unplaced", healing.unplaced.len()),
+    ] {
+        metrics::REPLICAS_PENDING.with(state).set(count as f64);
+    }
 }
 
 fn report_slowness(status: &Status) {

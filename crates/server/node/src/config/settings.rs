@@ -96,7 +96,7 @@ magpie_config::settings! {
         /// Number of partitions, 1 to 1024. Up to this many nodes can share the work of QoS 1 and 2. Set when the cluster forms; `magpie restore --partitions` raises it.
         #[setting(Fixed)]
         pub(crate) partitions: u16 = magpie_cluster::Config::default().partitions,
-        /// Number of replicas of each partition, 1 to 7. A smaller cluster uses all of its nodes. Fixed when the cluster forms.
+        /// Number of replicas of each partition, 1 to 7. A smaller cluster uses all of its nodes. Set when the cluster forms; `magpie ctl replication-factor` changes it.
         #[setting(Fixed)]
         pub(crate) replication_factor: u8 = magpie_cluster::Config::default().replication_factor,
         /// The memory that the node may use: a size, `auto` or `off`. `auto` is the limit of its container or service, or else the memory of the
