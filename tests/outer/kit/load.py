@@ -19,13 +19,17 @@ class Load:
     """Runs during a `with` block. Each publisher sends a QoS 1 message, waits for its acknowledgement, and pauses for `pause_s`.
 
     No client may lose its connection, unless its node is in `restarting`: then it moves to the next node and retries.
+    With the port of a `balancer`, all clients connect there instead. They may then lose connections, which `reconnects` counts.
     With a subscriber, all sessions are persistent. The subscriber drops its connection after each `online_s`, and resumes 0.3 s later.
     """
 
     def __init__(
-        self, nodes: Sequence[Node], pause_s: float = 0.005, patience_s: float = 30, has_subscriber: bool = True, online_s: float = float("inf")
+        self, nodes: Sequence[Node], pause_s: float = 0.005, patience_s: float = 30, has_subscriber: bool = True, online_s: float = float("inf"),
+        balancer: int | None = None,
     ) -> None:
         self.nodes = nodes
+        self.balancer = balancer
+        self.reconnects = list[str]()
         self.pause_s = pause_s
         self.patience_s = patience_s
         self.has_subscriber = has_subscriber
@@ -82,11 +86,20 @@ class Load:
         return thread
 
     def _connect(self, node: Node, client_id: str) -> Client:
-        return Client(node.mqtt, client_id, 4, node.host, clean=not self.has_subscriber)
+        if self.balancer is None:
+            return Client(node.mqtt, client_id, 4, node.host, clean=not self.has_subscriber)
+        deadline = time.monotonic() + self.patience_s
+        while True:
+            try:
+                return Client(self.balancer, client_id, 4, clean=not self.has_subscriber)
+            except (packets.Closed, OSError) as error:
+                check(time.monotonic() < deadline, f"{client_id} cannot connect: {error!r}")
+                time.sleep(0.2)
 
     def _move(self, client: Client, client_id: str, node: Node, error: Exception) -> tuple[Node, Client]:
         """Returns the next node, and a connection to it."""
-        check(node in self.restarting, f"{client_id} lost {node.name}: {error!r}")
+        check(self.balancer or node in self.restarting, f"{client_id} lost {node.name}: {error!r}")
+        self.reconnects.append(client_id)
         client.close()
         following = self.nodes[(self.nodes.index(node) + 1) % len(self.nodes)]
         return following, self._connect(following, client_id)

@@ -1,0 +1,132 @@
+"""A cluster rebuilds the replicas of dead nodes by itself, if they fit."""
+
+import secrets
+from pathlib import Path
+
+import pytest
+
+from kit.cluster import STEADY, Cluster, Node
+from kit.haproxy import balancing
+from kit.load import Load
+from kit.mqtt.blocking import Client
+from report import say, wait_until
+from resilience.healing.replicas import await_down, await_replicas, key_in, voters
+
+
+@pytest.mark.default
+def test_a_node_is_rebuilt_and_returns_without_the_text_that_was_erased_meanwhile(magpie):
+    partitions = 2
+    with Cluster(magpie, 4, STEADY, {"partitions": partitions, "cluster.rebuild_after": "1h"}) as cluster:
+        await_replicas(cluster.nodes, partitions)
+        lost, asked = [node for node in cluster.nodes if node.name in voters(cluster.nodes[0])[0]][:2]
+        others = cluster.others(lost)
+        topic = key_in(0, partitions, "chat/")
+        erased, kept = secrets.token_hex(16), secrets.token_hex(16)
+        asked.api.keep_history()
+        message = asked.api.publish(topic, erased, retain=True)
+        asked.api.publish(topic, kept)
+        wait_until("the text is on the node's disk", 30, lambda: files_with(lost, erased))
+
+        lost.kill()
+        await_down(asked, lost)
+        status = asked.ctl("status").stdout
+        assert "no more node may fail" in status and "the rebuild starts in 60 min" in status, status
+        assert asked.api.metric("magpie_failures_tolerated") == 0
+        assert not is_stoppable(asked)
+        assert f"{lost.name} is down" in asked.ctl("drain", "--dry-run", code=1).stderr
+
+        asked.ctl("settings", "set", "cluster.rebuild_after", "1s")
+        say(f"rebuilt after {await_replicas(others, partitions):.1f} s")
+        status = asked.ctl("status").stdout
+        assert "1 more node may fail" in status and f"{lost.name} is down and has no replicas" in status, status
+        assert asked.api.metric("magpie_failures_tolerated") == 1
+        wait_until("the node may stop", 30, lambda: is_stoppable(asked))
+        asked.ctl("drain", "--dry-run")
+        asked.ctl("rebalance", "--dry-run")
+
+        asked.ctl("erasure", "message", topic, message)
+        assert lost.name in asked.ctl("erasure", "flush", code=1).stderr
+        assert lost.name in asked.ctl("erasure", "status").stdout
+        assert files_with(lost, erased)
+        lost.start()
+        wait_until("the node is synced", 90, lost.is_synced, every=0.5)
+        await_replicas(cluster.nodes, partitions)
+        asked.ctl("erasure", "flush")
+        assert [path for node in cluster.nodes for path in files_with(node, erased)] == []
+        assert [it["payload"] for it in lost.api.messages(topic)["messages"]] == [kept]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1200)
+def test_seven_nodes_lose_four_without_an_operator_or_a_lost_message(magpie, random):
+    partitions = 7
+    with Cluster(magpie, 7, settings={"partitions": partitions, "cluster.rebuild_after": "5s"}) as cluster:
+        alive = list(cluster.nodes)
+        await_replicas(alive, partitions)
+        with balancing(cluster, [node.mqtt for node in alive]) as port, Load(cluster.nodes, pause_s=0.2, patience_s=60, balancer=port) as load:
+            # This session is offline throughout, so each of its messages has to move with the replicas.
+            offline = Client(port, "offline", 4, clean=False)
+            offline.subscribe(f"{load.topic}/#", qos=1)
+            offline.disconnect()
+            before = [len(done) + 1 for done in load.acknowledged]
+            for _ in range(4):
+                lost = alive.pop(random.randrange(len(alive)))
+                lost.kill()
+                say(f"{lost.name} is rebuilt {await_replicas(alive, partitions):.1f} s after its death")
+                load.progress()
+        say(f"{load.summary()}; {len(load.reconnects)} reconnects; the longest wait was {max(load.waits_s):.1f} s")
+        missing = {payload for done, start in zip(load.acknowledged, before, strict=True) for payload in done[start:]}
+        offline = Client(alive[0].mqtt, "offline", 4, clean=False)
+        while missing:
+            message = offline.receive()
+            missing.discard(message.payload)
+            offline.answer(message)
+        for node in alive:
+            client = Client(node.mqtt, f"last-{node.name}")
+            for partition in range(partitions):
+                client.publish_fully(key_in(partition, partitions, "last/"), b"served")
+        assert [it["rebuild"] for it in alive[0].status()["replication"]["down"]] == ["done"] * 4
+
+
+@pytest.mark.long
+def test_a_node_whose_replicas_fit_nowhere_is_removed_only_on_request(magpie):
+    partitions = 4
+    with Cluster(magpie, 4, STEADY, {"partitions": partitions, "memory_max": "192MiB"}) as cluster:
+        await_replicas(cluster.nodes, partitions)
+        asked, *_, lost = cluster.nodes
+        # The budget is 48 MiB. Three such partitions take 73 % of it, and four would take 97 %.
+        for partition in range(partitions):
+            for number in range(72):
+                asked.api.publish(key_in(partition, partitions, f"large/{number}/"), "x" * (128 << 10), retain=True)
+        held = sorted(partition for partition, names in voters(asked).items() if lost.name in names)
+        named = f"partitions {', '.join(map(str, held))}"
+        lost.stop()
+        await_down(asked, lost)
+
+        refusal = asked.ctl("remove", lost.name, code=1).stderr
+        assert named in refusal and "memory" in refusal and "--without-room" in refusal, refusal
+        asked.ctl("remove", lost.name, "--without-room")
+        wait_until("the alarm is raised", 60, lambda: ("replicas_unplaced", "memory") in asked.alarms(), every=0.5)
+        alarms = asked.ctl("alarms").stdout
+        assert f"{named} fit nowhere" in alarms and "add a node" in alarms, alarms
+        assert asked.api.metric("magpie_failures_tolerated") == 0
+
+        # The advice helps.
+        lost.set_directory(cluster.home / "added")
+        lost.start()
+        await_replicas(cluster.nodes, partitions)
+        assert ("replicas_unplaced", "memory") not in asked.alarms()
+
+
+def is_stoppable(node: Node) -> bool:
+    return node.api.request("GET", "/stoppablez").status == 200
+
+
+def files_with(node: Node, text: str) -> list[Path]:
+    def has_text(path: Path) -> bool:
+        try:
+            return text.encode() in path.read_bytes()
+        except (FileNotFoundError, IsADirectoryError):
+            return False
+
+    return [path for path in node.directory.rglob("*") if not path.is_socket() and has_text(path)]
