@@ -12,7 +12,7 @@
 //! memberships/ the shard files
 //! ```
 //! While a restore fills the directory, it has `restoring/` and no `FORMAT`.
-//! Further small files belong to the caller and are written with [`DataDir::write_file`].
+//! Further small files, such as `node.json` and `SCRUB`, belong to the caller and are written with [`DataDir::write_file`].
 
 mod deleted;
 mod offline;
