@@ -211,6 +211,7 @@ impl ControlLeader {
                 })
                 .await;
             if !is_placed || !is_new {
+                magpie_failpoint::fail_point!("move.placed", [&self.node.config.node_name]);
                 return;
             }
         }

@@ -276,9 +276,12 @@ impl PartitionLeader {
             return false;
         }
         tracing::info!(target: LOG, %partition, ?voters, ?learners, "changing the members of a partition");
+        magpie_failpoint::fail_point!("move.changing", [&self.node.config.node_name]);
         let change = group.change_members(&voters, &learners);
         match tokio::time::timeout(CHANGE_WITHIN, change).await {
-            Ok(Ok(())) => {}
+            Ok(Ok(())) => {
+                magpie_failpoint::fail_point!("move.changed", [&self.node.config.node_name]);
+            }
             Ok(Err(error)) => {
                 tracing::info!(target: LOG, %partition, %error, "membership change failed")
             }
