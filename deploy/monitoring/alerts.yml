@@ -50,6 +50,17 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Raft group {{ $labels.group }} has no leader or no quorum and accepts no writes"
+      - alert: MagpiePartitionsUnavailable
+        expr: max by (job) (magpie_partitions_unavailable) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Partitions without a majority in {{ $labels.job }}: {{ $value }}. The requests that need them fail. Start the nodes that are down"
+      - alert: MagpieOutboxHalfFull
+        expr: max by (job, group) (magpie_outbox_used_ratio) >= 0.5
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Wills and events of partition {{ $labels.group }} fill half of cluster.outbox_bytes_max. Start the nodes that are down, or raise that limit"
       - alert: MagpieDiskFull
         expr: max by (job, instance) (magpie_log_space{state=~"soft|hard"}) == 1
         labels: {severity: critical}

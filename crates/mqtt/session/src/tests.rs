@@ -15,6 +15,7 @@ mod stamp;
 pub(crate) mod subscribe;
 mod subscription_change;
 mod timeouts;
+mod unavailable;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

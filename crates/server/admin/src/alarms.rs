@@ -766,6 +766,22 @@ mod tests {
     }
 
     #[test]
+    fn a_mark_replaces_the_alarm_about_a_missing_leader() {
+        let mut status = status();
+        status.groups[1].has_quorum = false;
+        let kinds = |status: &Status| {
+            Vec::from_iter(
+                of_cluster(status, &Healing::default())
+                    .into_iter()
+                    .map(|it| it.kind),
+            )
+        };
+        assert_eq!(kinds(&status), [Kind::PartitionNoLeader]);
+        status.unavailable = vec![3, 5];
+        assert_eq!(kinds(&status), [Kind::PartitionUnavailable]);
+    }
+
+    #[test]
     fn what_is_not_retained_is_told_by_the_leader_of_its_partition() {
         let not_kept = |count, leading| {
             let mut status = status();

@@ -241,6 +241,24 @@ fn messages_come_while_another_partition_does_not_answer() {
 }
 
 #[test]
+fn a_parked_lane_is_not_read_and_loses_nothing() {
+    let mut world = persistent().subscribed(elsewhere());
+    world.publish(elsewhere(), 1);
+    world.reconnect();
+    let lost = world.subscriptions[1].since[0].0;
+    let queue = world.queue.get_mut();
+    queue.park(lost);
+    queue.activate_except(&everywhere(world.passed), &[lost]);
+    world.publish(elsewhere(), 1);
+    world.publish("t/a", 1);
+    assert_eq!(world.receive(), [3]);
+    assert!(world.ask().is_none());
+    assert_eq!(world.queue.get_mut().unpark(), Offered::Deferred);
+    world.activate();
+    assert_eq!(world.receive(), [1, 2]);
+}
+
+#[test]
 fn a_lane_without_a_subscription_is_not_read_for_ever() {
     let mut world = persistent().subscribed(elsewhere());
     world.publish(elsewhere(), 1);

@@ -80,6 +80,25 @@ tests:
           - exp_labels: {job: magpie, group: p1, severity: critical}
             exp_annotations: {summary: "Raft group p1 has no leader or no quorum and accepts no writes"}
 
+  - name: partitions lose their majority, and an outbox fills up
+    interval: 15s
+    input_series:
+      - {series: 'magpie_partitions_unavailable{job="magpie",instance="a"}', values: '0x8 10x30'}
+      - {series: 'magpie_outbox_used_ratio{job="magpie",instance="a",group="1"}', values: '0x8 0.6x30'}
+      - {series: 'magpie_outbox_used_ratio{job="magpie",instance="a",group="2"}', values: '0.4x40'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: MagpiePartitionsUnavailable, exp_alerts: []}
+      - eval_time: 6m
+        alertname: MagpiePartitionsUnavailable
+        exp_alerts:
+          - exp_labels: {job: magpie, severity: critical}
+            exp_annotations: {summary: "Partitions without a majority in magpie: 10. The requests that need them fail. Start the nodes that are down"}
+      - eval_time: 6m
+        alertname: MagpieOutboxHalfFull
+        exp_alerts:
+          - exp_labels: {job: magpie, group: "1", severity: critical}
+            exp_annotations: {summary: "Wills and events of partition 1 fill half of cluster.outbox_bytes_max. Start the nodes that are down, or raise that limit"}
+
   - name: a seed belongs to another cluster
     interval: 15s
     input_series:
