@@ -5,12 +5,17 @@ from pathlib import Path
 
 import pytest
 
+from kit import programs
 from kit.cluster import STEADY, Cluster, Node
 from kit.haproxy import balancing
 from kit.load import Load
 from kit.mqtt.blocking import Client
 from report import say, wait_until
 from resilience.healing.replicas import await_down, await_replicas, key_in, voters
+
+# The budget of this limit is 48 MiB. After `fill`, three partitions take 73 % of it, and four would take 97 %.
+SMALL = "192MiB"
+FILLED_TOPICS = 72
 
 
 @pytest.mark.default
@@ -91,13 +96,10 @@ def test_seven_nodes_lose_four_without_an_operator_or_a_lost_message(magpie, ran
 @pytest.mark.long
 def test_a_node_whose_replicas_fit_nowhere_is_removed_only_on_request(magpie):
     partitions = 4
-    with Cluster(magpie, 4, STEADY, {"partitions": partitions, "memory_max": "192MiB"}) as cluster:
+    with Cluster(magpie, 4, STEADY, {"partitions": partitions, "memory_max": SMALL}) as cluster:
         await_replicas(cluster.nodes, partitions)
         asked, *_, lost = cluster.nodes
-        # The budget is 48 MiB. Three such partitions take 73 % of it, and four would take 97 %.
-        for partition in range(partitions):
-            for number in range(72):
-                asked.api.publish(key_in(partition, partitions, f"large/{number}/"), "x" * (128 << 10), retain=True)
+        fill(asked, partitions)
         held = sorted(partition for partition, names in voters(asked).items() if lost.name in names)
         named = f"partitions {', '.join(map(str, held))}"
         lost.stop()
@@ -116,6 +118,37 @@ def test_a_node_whose_replicas_fit_nowhere_is_removed_only_on_request(magpie):
         lost.start()
         await_replicas(cluster.nodes, partitions)
         assert ("replicas_unplaced", "memory") not in asked.alarms()
+
+
+@pytest.mark.long
+def test_data_that_fits_on_no_node_is_restored_through_a_temporary_one(magpie, tmp_path):
+    """Follows the procedure in docs/guides/recovery.md."""
+    partitions = 5
+    backup = tmp_path / "backup"
+    with Cluster(magpie, 1, STEADY, {"partitions": partitions}) as old:
+        fill(old.nodes[0], partitions)
+        old.nodes[0].ctl("backup", backup)
+    refusal = programs.run([magpie, "restore", backup, "--data-dir", tmp_path / "small", "--memory-max", SMALL], code=1).stderr
+    assert "temporary node" in refusal, refusal
+
+    cluster = Cluster(magpie, 7, STEADY, {"partitions": partitions, "memory_max": SMALL})
+    big, *small = cluster.nodes
+    big.environment["MAGPIE_MEMORY_MAX"] = "512MiB"
+    with cluster.restored(backup, "--memory-max", "512MiB"):
+        await_replicas(cluster.nodes, partitions)
+        big.ctl("drain")
+        big.stop()
+        await_down(small[0], big)
+        small[0].ctl("remove", big.name)
+        await_replicas(small, partitions)
+        groups = small[0].api.get("/status", nodes="all")["groups"]
+        assert [it["holds"]["retained"] for it in groups if it["holds"]] == [FILLED_TOPICS] * partitions
+
+
+def fill(node: Node, partitions: int) -> None:
+    for partition in range(partitions):
+        for number in range(FILLED_TOPICS):
+            node.api.publish(key_in(partition, partitions, f"large/{number}/"), "x" * (128 << 10), retain=True)
 
 
 def is_stoppable(node: Node) -> bool:

@@ -73,7 +73,7 @@ pub struct ReplicaCopy {
 pub struct UnplacedReplica {
     /// The number of the partition.
     pub partition: u16,
-    /// What is lacking: `node`, `zone`, `memory` or `disk`.
+    /// The resource that is lacking: `node`, `zone`, `memory` or `disk`.
     pub lacks: String,
 }
 
