@@ -56,6 +56,8 @@ impl Eraser {
             let (mut due, mut others): (Vec<_>, Vec<_>) = self
                 .partitions
                 .all()
+                // Retrying an unavailable partition would add records to all others. It catches up in a later period.
+                .filter(|it| !self.partitions.outages().contains(*it))
                 .partition(|it| self.has_expired(*it, until_ms));
             if !due.is_empty() {
                 let (end_ms, expired) = (

@@ -34,14 +34,14 @@ pub struct OfflineSubscription {
 
 impl Inspector {
     /// Groups the partitions by the node to query for their sessions: this node if its replica has caught up, otherwise the leader. `None`
-    /// holds the partitions without a known leader.
+    /// holds the partitions that are unavailable, or have no known leader.
     #[must_use]
     pub fn session_holders(&self) -> Vec<(Option<NodeId>, Vec<PartitionId>)> {
         let mut holders: BTreeMap<Option<NodeId>, Vec<PartitionId>> = BTreeMap::new();
         for partition in self.partitions.all() {
             let holder = match self.partitions.groups.current(partition) {
+                _ if self.partitions.outages().contains(partition) => None,
                 Some(_) => Some(self.partitions.local.node),
-                None if self.partitions.outages().contains(partition) => None,
                 None => self.partitions.leaders.leader(group_of(partition)),
             };
             holders.entry(holder).or_default().push(partition);
