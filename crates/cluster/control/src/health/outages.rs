@@ -173,11 +173,11 @@ impl OutageKeeper {
     ) -> bool {
         let report = if id == self.partitions.local {
             let applied = *self.control.applied().borrow();
-            Some((applied, pending(&self.partitions)))
+            Some((Instant::now(), applied, pending(&self.partitions)))
         } else {
-            self.members.peers.outage_report(id, returning.since)
+            self.members.peers.outage_report(id)
         };
-        let Some((applied, pending)) = report else {
+        let Some((at, applied, pending)) = report.filter(|it| it.0 >= returning.since) else {
             return false;
         };
         if pending.contains(&partition.0.into()) {
@@ -187,8 +187,11 @@ impl OutageKeeper {
             magpie_failpoint::case!("a mark waits for an outbox", is_drained);
             return false;
         }
-        // A withdrawn node has no clients, and applies the mark before it gets any.
-        applied >= returning.index || self.control.service_of(id).is_withdrawn
+        // A node with a hung disk applies nothing. Without a lease, it takes no requests, and it
+        // applies the mark before it gets another lease.
+        applied >= returning.index
+            || self.control.service_of(id).is_withdrawn
+            || at > returning.since + self.partitions.config.lease()
     }
 
     fn up(&self) -> Vec<NodeIncarnation> {

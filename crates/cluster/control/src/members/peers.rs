@@ -358,17 +358,13 @@ impl Peers {
             .unwrap_or(0)
     }
 
-    /// The applied control index and the pending partitions of an incarnation, if it has answered a
-    /// ping that was sent after `time`.
-    pub(crate) fn outage_report(
-        &self,
-        id: NodeIncarnation,
-        time: Instant,
-    ) -> Option<(u64, Vec<u32>)> {
+    /// The last reply of an incarnation: when its ping was sent, its applied control index, and its
+    /// pending partitions.
+    pub(crate) fn outage_report(&self, id: NodeIncarnation) -> Option<(Instant, u64, Vec<u32>)> {
         let known = self.known.lock();
-        let answer = known.answer(id.node)?;
-        let is_current = answer.id == id && answer.asked >= time;
-        is_current.then(|| (answer.control_applied, answer.pending_partitions.clone()))
+        let answer = known.answer(id.node).filter(|it| it.id == id)?;
+        let pending = answer.pending_partitions.clone();
+        Some((answer.asked, answer.control_applied, pending))
     }
 
     /// Whether a control state that is newer than `index` has this node set aside.
