@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use magpie_codec::{Packet, Text};
+use magpie_codec::{Packet, ReasonCode, SubAck, Text, UnsubAck};
 
 use super::{Connection, State};
 use crate::{Answer, Eviction, Output, Ticket};
@@ -23,7 +23,7 @@ impl Connection {
         self.explain(text, |it| it.handle_answer(ticket, answer, now));
     }
 
-    /// Gives `text` to the first refusal that `input` causes, if the client can take it.
+    /// Gives `text` to the first refusal that `input` causes, if the client accepts Reason Strings.
     fn explain(&mut self, text: Text, input: impl FnOnce(&mut Self)) {
         // [MQTT-3.1.2-29]
         let is_wanted = match &self.state {
@@ -35,33 +35,39 @@ impl Connection {
         if !is_wanted || !self.version.has_properties() {
             return;
         }
-        let mut outputs = (first..).zip(self.outputs.iter().skip(first));
-        let explained = outputs.find_map(|(at, output)| match output {
-            Output::Send(packet) => Some((at, explained(packet.clone(), &text)?)),
-            _ => None,
-        });
-        // [MQTT-3.1.2-24]
-        if let Some((at, packet)) = explained.filter(|(_, packet)| self.is_taken(packet)) {
-            self.outputs[at] = Output::Send(packet);
+        let mut outputs = self.outputs.iter_mut().skip(first);
+        if let Some(reason_string) = outputs.find_map(reason_string_of) {
+            // The encoder leaves it out if the packet would exceed the client's maximum size.
+            *reason_string = Some(text);
         }
     }
 }
 
-/// The packet with a Reason String; `None` if it refuses nothing.
-fn explained(mut packet: Packet, text: &Text) -> Option<Packet> {
-    let reason_string = match &mut packet {
-        Packet::ConnAck(it) if it.reason.is_error() => {
-            &mut it.properties.get_or_insert_default().reason_string
-        }
-        Packet::SubAck(it) if it.reasons.iter().any(|it| it.is_error()) => {
-            &mut it.properties.get_or_insert_default().reason_string
-        }
-        Packet::UnsubAck(it) if it.reasons.iter().any(|it| it.is_error()) => {
-            &mut it.properties.get_or_insert_default().reason_string
-        }
-        Packet::Disconnect(it) => &mut it.properties.get_or_insert_default().reason_string,
-        _ => return None,
+/// The Reason String of a packet that refuses something.
+fn reason_string_of(output: &mut Output) -> Option<&mut Option<Text>> {
+    let Output::Send(packet) = output else {
+        return None;
     };
-    *reason_string = Some(text.clone());
-    Some(packet)
+    let has_error = |reasons: &[ReasonCode]| reasons.iter().any(|it| it.is_error());
+    match packet {
+        Packet::ConnAck(it) => {
+            let properties = it.reason.is_error().then_some(&mut it.properties)?;
+            Some(&mut properties.get_or_insert_default().reason_string)
+        }
+        Packet::SubAck(SubAck {
+            reasons,
+            properties,
+            ..
+        })
+        | Packet::UnsubAck(UnsubAck {
+            reasons,
+            properties,
+            ..
+        }) => {
+            let properties = has_error(reasons).then_some(properties)?;
+            Some(&mut properties.get_or_insert_default().reason_string)
+        }
+        Packet::Disconnect(it) => Some(&mut it.properties.get_or_insert_default().reason_string),
+        _ => None,
+    }
 }

@@ -1,14 +1,12 @@
 //! Refusals whose cause the node explains.
 
-use std::num::NonZeroU32;
+use magpie_codec::{Packet, ProtocolVersion, Publish, QoS, ReasonCode, Text};
 
-use magpie_codec::{ConnectProperties, Packet, ProtocolVersion, Publish, QoS, ReasonCode, Text};
-
-use super::{Driver, assert_closed_with, connack, connect_v5, publish_of, ticket_of};
+use super::{Driver, assert_closed_with, connack, connect, publish_of, ticket_of};
 use crate::{Answer, Limits, Output};
 
 fn why() -> Text {
-    Text::try_from("partition 7 ".repeat(30)).unwrap()
+    Text::from_static("partition 7 is unavailable")
 }
 
 #[test]
@@ -36,13 +34,13 @@ fn only_the_retry_of_a_qos_2_message_is_not_refused() {
 }
 
 #[test]
-fn a_refused_connect_has_the_reason_if_the_client_can_take_it() {
-    for (bytes_max, expected) in [(0, Some(why())), (200, None)] {
+fn a_refused_connect_has_the_reason_in_mqtt_5() {
+    for (version, expected) in [
+        (ProtocolVersion::V5, Some(why())),
+        (ProtocolVersion::V3_1_1, None),
+    ] {
         let mut driver = Driver::new(Limits::default());
-        let connect = connect_v5(ConnectProperties {
-            maximum_packet_size: NonZeroU32::new(bytes_max),
-            ..ConnectProperties::default()
-        });
+        let connect = connect(version);
         let ticket = ticket_of(&driver.packet(Packet::Connect(Box::new(connect))));
         let ticket = ticket_of(&driver.answer(ticket, Answer::Authenticated(Ok(None))));
         let refused = Answer::AttachRefused(ReasonCode::ServerUnavailable);
