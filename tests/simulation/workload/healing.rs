@@ -140,6 +140,15 @@ impl<'a> Cluster<'a> {
         }
         result?;
         self.alarm_is_raised().await?;
+        if matches!(stage.event, Event::SetFactor(_))
+            && !self.has_mishap.get()
+            && let Some(detail) = self.rules().weakened(&before, &self.layout())
+        {
+            return Err(Violation::new(
+                "a lower factor drops the dead replicas first",
+                detail,
+            ));
+        }
         match self.rules().misplaced(&before, &self.layout()) {
             Some(detail) => Err(Violation::new(
                 "a replica moves only where zones and disks allow",

@@ -27,6 +27,7 @@ pub(super) struct Group {
     pub(super) voters: Nodes,
     /// The responding nodes that run a replica.
     pub(super) replicas: Nodes,
+    /// Whether it has a leader with a quorum, and no node treats it as unavailable.
     pub(super) is_led: bool,
     last_log: u64,
 }
@@ -51,9 +52,14 @@ impl Layout {
             group.replicas.clear();
             group.is_led = false;
         }
-        for (node, status) in nodes.into_iter().zip(answers) {
+        for (node, status) in nodes.into_iter().zip(&answers) {
             if let Some(status) = status {
-                self.include(world, node, &status);
+                self.include(world, node, status);
+            }
+        }
+        for status in answers.iter().flatten() {
+            for marked in status["unavailable_partitions"].as_array().expect("a list") {
+                self.partitions[marked.as_u64().expect("a number") as usize].is_led = false;
             }
         }
         if self.voters() != before {

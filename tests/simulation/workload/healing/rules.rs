@@ -38,7 +38,7 @@ impl Rules<'_> {
     fn pending_in(&self, layout: &Layout, group: &Group) -> Option<String> {
         let voters = &group.voters;
         if !group.is_led {
-            return Some("has no leader".into());
+            return Some("has no leader, or is still marked as unavailable".into());
         }
         if let Some(node) = group.replicas.difference(voters).next() {
             return Some(format!("has a further replica on {}", name_of(*node)));
@@ -104,6 +104,18 @@ impl Rules<'_> {
     pub(super) fn are_many_down(&self, layout: &Layout) -> bool {
         let down = layout.holders(&self.dead);
         3 * down > down + layout.holders(&self.live)
+    }
+
+    /// Describes a partition that has given up a live replica which the factor still asks for.
+    pub(super) fn weakened(&self, before: &Layout, after: &Layout) -> Option<String> {
+        let live = |it: &Group| it.voters.intersection(&self.live).count();
+        let mut groups = before.partitions.iter().zip(&after.partitions);
+        let (old, new) = groups.find(|(old, new)| live(new) < live(old).min(self.factor))?;
+        Some(format!(
+            "the voters went from {} to {}",
+            names(&old.voters),
+            names(&new.voters)
+        ))
     }
 
     /// Describes a new replica on a node that the zones or its disk rule out.
