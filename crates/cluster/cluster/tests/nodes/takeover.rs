@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use magpie_cluster::{Attach, Detach, Handover, Submitted};
+use magpie_cluster::{Attach, Detach, Exception, Handover, Submission, Submitted};
 use magpie_codec::{QoS, SubscriptionOptions, TopicFilter};
 use magpie_state::{
-    Binding, Cursor, Dedup, Laggard, PartitionId, Position, PublishHead, Record, SessionProgress,
-    Stage, StoredSubscription,
+    Binding, Cursor, Dedup, EncodedRecords, Laggard, PartitionId, Position, PublishHead, Record,
+    SessionProgress, Stage, StoredSubscription,
 };
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -16,12 +16,83 @@ use crate::node::sessions::{
     while_gone, while_left, with_will,
 };
 use crate::node::{
-    Node, PATIENCE, assert_committed, calm, client, delivered, head, nodes, nodes_with, publish,
-    restart, subscribe,
+    Node, PATIENCE, assert_committed, calm, client, delivered, head, message, nodes, nodes_with,
+    publish, restart, subscribe,
 };
 
 /// How long an attach waits for the previous node.
 const CONFIRM_WITHIN: Duration = Duration::from_millis(500);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_takeover_waits_for_the_previous_node_or_fences_it() {
+    let mut nodes = nodes_with(3, calm).await;
+    let attach = || Attach {
+        clean_start: true,
+        ..attach("phone", 0)
+    };
+    let first = nodes[0].cluster.sessions.attach(attach()).await.unwrap();
+
+    // The previous node confirms.
+    let second = {
+        let cluster = nodes[1].cluster.clone();
+        let attaching =
+            tokio::spawn(async move { cluster.sessions.attach(attach()).await.unwrap() });
+        let (who, epoch, gone) = timeout(PATIENCE, nodes[0].superseded.recv())
+            .await
+            .unwrap()
+            .unwrap();
+        assert_eq!(who, client("phone"));
+        assert!(epoch > first.epoch);
+        // On a slow machine it comes too late: then the connection is fenced instead.
+        let _ = gone.send(None);
+        let second = attaching.await.unwrap();
+        assert_eq!(second.epoch, epoch);
+        second
+    };
+
+    // The previous node does not: its connection's publishes are refused, everywhere.
+    let third = {
+        let cluster = nodes[2].cluster.clone();
+        let attaching =
+            tokio::spawn(async move { cluster.sessions.attach(attach()).await.unwrap() });
+        let (_, epoch, held) = timeout(PATIENCE, nodes[1].superseded.recv())
+            .await
+            .unwrap()
+            .unwrap();
+        let third = attaching.await.unwrap();
+        assert_eq!(third.epoch, epoch);
+        std::mem::forget(held);
+        third
+    };
+    for topic in 0..8 {
+        let message = message(&format!("chat/{topic}"), "late");
+        let mut records = EncodedRecords::default();
+        records.push_publish(&head(&client("phone"), second.epoch), &message);
+        records.push_publish(&head(&client("phone"), third.epoch), &message);
+        let (done, outcome) = oneshot::channel();
+        let done = Box::new(move |outcome| {
+            let _ = done.send(outcome);
+        });
+        let partition = nodes[1].cluster.partition_of(&message.topic);
+        let submission = Submission {
+            records,
+            client: client("phone"),
+            done,
+        };
+        nodes[1]
+            .cluster
+            .submit(partition, submission)
+            .await
+            .unwrap();
+        let Submitted::Committed(committed) = outcome.await.unwrap() else {
+            panic!("not committed");
+        };
+        assert_eq!(committed.exceptions, [(0, Exception::Refused)]);
+    }
+    for node in &nodes {
+        node.cluster.stop().await;
+    }
+}
 
 /// A client whose partition is led by this node. One that started late leads something a moment after it is ready.
 async fn client_led_by(node: &Node) -> String {
