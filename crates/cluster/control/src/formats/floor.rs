@@ -74,7 +74,7 @@ impl Formats {
         })
     }
 
-    /// What keeps the cluster from raising itself.
+    /// The reason why the cluster cannot raise itself.
     fn obstacle(&self) -> Option<String> {
         let older = self.older.get();
         if !older.is_empty() {

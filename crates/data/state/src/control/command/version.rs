@@ -47,7 +47,7 @@ impl ControlCommand {
         Version::newest_of(self.requirement(), |it| it.version)
     }
 
-    /// What the command needs beyond the [floor](Version::FLOOR). Below the floor, a node proposes only what the first format has.
+    /// The requirement of the command beyond the [floor](Version::FLOOR). Below the floor, a node proposes only what the first format has.
     #[must_use]
     pub fn requirement(&self) -> Option<Requirement> {
         match self {
