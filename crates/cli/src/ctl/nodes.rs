@@ -99,6 +99,7 @@ impl RemoveArgs {
                 self.node
             );
         }
+        super::replication::warn_of_few_members(node);
         if json {
             println!("{:#}", json!({ "removed": self.node }));
         } else {

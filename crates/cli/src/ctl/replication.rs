@@ -24,10 +24,11 @@ impl ReplicationArgs {
             Some(factor) => {
                 let change = self.confirmed(node, factor)?;
                 let answer = node.set_replication_factor(&change).send()?;
-                warn(node, factor);
+                warn_of_factor(factor);
                 answer
             }
         };
+        warn_of_few_members(node);
         if json {
             println!("{answer}");
             return Ok(());
@@ -57,16 +58,23 @@ impl ReplicationArgs {
 }
 
 /// Reports a factor that does not give what the operator may expect.
-fn warn(node: &NodeHttp, factor: u8) {
-    if factor.is_multiple_of(2) {
+fn warn_of_factor(factor: u8) {
+    if factor == 1 {
+        eprintln!("magpie: warning: with 1 replica, the loss of one disk loses data");
+    } else if factor.is_multiple_of(2) {
         let fewer = factor - 1;
         eprintln!("magpie: warning: {factor} replicas tolerate no more failures than {fewer}");
     }
-    if let Ok(list) = node.nodes().read()
-        && list.nodes.len() < usize::from(factor)
+}
+
+/// Reports a cluster that is too small for its factor.
+pub(super) fn warn_of_few_members(node: &NodeHttp) {
+    if let (Ok(list), Ok(replication)) = (node.nodes().read(), node.replication().read())
+        && list.nodes.len() < usize::from(replication.factor)
     {
+        let (members, factor) = (list.nodes.len(), replication.factor);
         eprintln!(
-            "magpie: warning: the factor takes full effect once the cluster has {factor} nodes"
+            "magpie: warning: each partition has only {members} of its {factor} replicas until the cluster has {factor} nodes"
         );
     }
 }

@@ -128,12 +128,12 @@ pub(crate) async fn of_sessions<Q: PeerQuery>(
             match holder {
                 Some(holder) => (cluster.name_of(holder), one(cluster, holder, &query).await),
                 None => {
-                    let mut why = format!("of partitions {partitions:?} is not known");
                     let ids = partitions.iter().copied().map(magpie_state::PartitionId);
-                    if let Err(outage) = cluster.outages.check(ids) {
-                        why = format!("{why}: {outage}");
-                    }
-                    (String::from("the leader"), Err(QueryError::Failed(why)))
+                    let why = match cluster.outages.check(ids) {
+                        Err(outage) => outage.to_string(),
+                        Ok(()) => format!("partitions {partitions:?} have no known leader"),
+                    };
+                    (String::from("the cluster"), Err(QueryError::Failed(why)))
                 }
             }
         }

@@ -105,6 +105,8 @@ def test_a_node_whose_replicas_fit_nowhere_is_removed_only_on_request(magpie):
         lost.stop()
         await_down(asked, lost)
 
+        assert "no node can take them, because no other node would stay below 85 % of its memory" in asked.ctl("status").stdout
+        assert "Other nodes rebuild" not in asked.ctl("alarms", code=None).stdout
         refusal = asked.ctl("remove", lost.name, code=1).stderr
         assert named in refusal and "memory" in refusal and "--without-room" in refusal, refusal
         asked.ctl("remove", lost.name, "--without-room")
@@ -113,11 +115,14 @@ def test_a_node_whose_replicas_fit_nowhere_is_removed_only_on_request(magpie):
         assert f"{named} fit nowhere" in alarms and "add a node" in alarms, alarms
         assert asked.api.metric("magpie_failures_tolerated") == 0
 
+        assert "replication-factor" in asked.ctl("settings", "set", "replication_factor", "5", code=1).stderr
+
         # The advice helps.
         lost.set_directory(cluster.home / "added")
         lost.start()
         await_replicas(cluster.nodes, partitions)
         assert ("replicas_unplaced", "memory") not in asked.alarms()
+        assert "the loss of one disk" in asked.ctl("replication-factor", "1", "--yes").stderr
 
 
 @pytest.mark.long

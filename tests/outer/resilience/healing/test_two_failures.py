@@ -93,6 +93,9 @@ def test_nine_nodes_lose_two_and_refuse_only_what_needs_their_partitions(magpie,
             client.publish_fully(stranded.topics[0], f"meanwhile on {node.name}".encode())
             client.disconnect()
         assert f"unavailable partitions: {lost[0]}" in alive[0].ctl("status").stdout
+        assert "is unavailable until" in alive[0].ctl("sessions", "list", code=1).stderr
+        receivers = alive[0].ctl("receivers", lost_topic)
+        assert "the cluster could not run the query: partition" in receivers.stdout + receivers.stderr
         # No retry is needed from now on.
         for it in spared:
             it.exchange()

@@ -91,6 +91,7 @@ impl Inspector {
         limit: usize,
     ) -> Result<Vec<SessionSummary>, Error> {
         let leaders = &self.partitions.leaders;
+        leaders.outages.check([partition])?;
         if let Some(group) = self.partitions.fresh_replica(partition).await {
             return Ok(
                 group.with_state(|state: &PartitionState| state.sessions().after(after, limit))

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use magpie_partitions::Error;
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_state::control::{
-    ControlCommand, ControlState, Member, Observed, Unplaced, is_placing, unplaced,
+    ControlCommand, ControlState, Member, Observed, Obstacle, Unplaced, is_placing, unplaced,
 };
 use magpie_state::{NodeId, PartitionId};
 
@@ -61,6 +61,8 @@ pub enum Rebuild {
     TooManyDown,
     /// Replicas are being copied.
     Running,
+    /// No other member can take any of its replicas, now or when the rebuild is due.
+    NoRoom(Obstacle),
     /// Each remaining replica fits nowhere, or its partition has no leader.
     Blocked,
 }
@@ -93,9 +95,18 @@ impl Members {
                 let targets = placed.filter(|it| !voters.contains(it) && state.is_up(**it));
                 targets.map(|node| (*partition, *node))
             });
-            let unplaced = unplaced(state, &observed);
-            let down = members.values().filter(|it| !state.is_up(it.id));
-            let down = down.map(|it| self.down_member(it, state, &observed, &unplaced));
+            let down = Vec::from_iter(members.values().filter(|it| !state.is_up(it.id)));
+            // An operator must not wait for a rebuild that will find no room.
+            let mut when_due = observed.clone();
+            when_due.overdue.extend(down.iter().map(|it| it.id));
+            let foreseen = unplaced(state, &when_due);
+            let unplaced = match when_due.overdue == observed.overdue {
+                true => foreseen.clone(),
+                false => unplaced(state, &observed),
+            };
+            let down = down
+                .iter()
+                .map(|it| self.down_member(it, state, &observed, &foreseen));
             Healing {
                 replication_factor,
                 down: down.collect(),
@@ -121,20 +132,25 @@ impl Members {
         partitions.extend(voting.map(|(partition, _)| *partition));
         let down_for = self.down_for(member.node_incarnation());
         let after = self.node.config.settings.get().rebuild_after;
-        let is_blocked = |partition: &PartitionId| {
+        let obstacle = |partition: &PartitionId| {
             let found = unplaced.binary_search_by_key(partition, |it| it.partition);
-            observed.silent.contains(partition) || found.is_ok()
+            found.ok().map(|at| unplaced[at].obstacle)
         };
+        // `None` is the least, so this is an obstacle only if every partition has one.
+        let common_obstacle = partitions.iter().map(obstacle).min().flatten();
+        let is_blocked = |it: &PartitionId| observed.silent.contains(it) || obstacle(it).is_some();
         let rebuild = if partitions.is_empty() {
             Rebuild::Emptied
         } else if state.members().len() <= state.settings().replication_factor.into() {
             Rebuild::NoSpareNode
         } else if after.is_zero() {
             Rebuild::Off
-        } else if down_for < after {
-            Rebuild::StartsIn(after - down_for)
         } else if !state.may_rebuild() {
             Rebuild::TooManyDown
+        } else if let Some(obstacle) = common_obstacle {
+            Rebuild::NoRoom(obstacle)
+        } else if down_for < after {
+            Rebuild::StartsIn(after - down_for)
         } else if partitions.iter().all(is_blocked) {
             Rebuild::Blocked
         } else {

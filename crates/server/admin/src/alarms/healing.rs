@@ -40,6 +40,9 @@ pub(super) fn of_down_member(
         Some(Rebuild::TooManyDown) => {
             ". Its replicas are not rebuilt while over a third of the nodes are down"
         }
+        Some(Rebuild::NoRoom(_)) => {
+            ". No other node can take its replicas; magpie ctl status says why"
+        }
         _ => "",
     };
     alarm(

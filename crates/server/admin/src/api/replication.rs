@@ -218,6 +218,10 @@ fn describe(node: String, member: &DownMember) -> (DownNode, String) {
         Rebuild::Off => ("off", "cluster.rebuild_after is 0s".to_owned()),
         Rebuild::NoSpareNode => ("no_spare_node", "no node is spare".to_owned()),
         Rebuild::TooManyDown => ("too_many_down", "too many nodes are down".to_owned()),
+        Rebuild::NoRoom(obstacle) => (
+            "blocked",
+            format!("no node can take them, because {obstacle}"),
+        ),
         Rebuild::Blocked => ("blocked", "the rebuild is blocked".to_owned()),
     };
     let count = replicas(member.partitions.len());

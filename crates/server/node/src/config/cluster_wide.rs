@@ -95,6 +95,9 @@ pub(crate) fn find(name: &str) -> Result<Key, String> {
     };
     let then = match key.scope {
         Scope::ClusterWide => return Ok(key),
+        Scope::Fixed if name == "replication_factor" => {
+            return Err("is changed with magpie ctl replication-factor".to_owned());
+        }
         Scope::Fixed => return Err("is fixed when the cluster forms".to_owned()),
         Scope::Reloaded => "run magpie ctl reload",
         Scope::Local | Scope::Equal => "restart it",
