@@ -180,14 +180,6 @@ impl<'a> Planner<'a> {
         let placed = self.placement.get(&partition)?;
         let voters = self.observed.moving.get(&partition)?;
         let has_former = placed.iter().any(|it| !self.members.contains(it));
-        magpie_failpoint::case!(
-            "a move waits for a removed node",
-            has_former
-                && self
-                    .members
-                    .iter()
-                    .any(|it| placed.contains(it) != voters.contains(it))
-        );
         (!has_former).then_some(voters)
     }
 
