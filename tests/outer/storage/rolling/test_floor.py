@@ -58,6 +58,7 @@ def test_a_lost_member_is_named_and_can_be_removed(magpie):
         for node in (one, two):
             assert_serves(node)
             assert marked_format(node) == FLOOR
+        assert "only 2 of its 3 replicas" in one.ctl("replication-factor").stderr
 
 
 @pytest.mark.parametrize("name", [released.NAME, pytest.param("0.6.0", marks=pytest.mark.long)])
