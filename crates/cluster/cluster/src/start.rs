@@ -389,11 +389,7 @@ fn form(cluster: &Features, settings: &Settings) {
     for ignored in partitions.config.ignored(settings) {
         tracing::warn!("{ignored}");
     }
-    partitions.form(
-        settings.partitions,
-        control.format().clone(),
-        cluster.fatal.clone(),
-    );
+    partitions.form(control.format().clone(), cluster.fatal.clone());
     cluster.subscriptions.form(&cluster.control_plane);
     cluster.retained.form(&cluster.log);
     cluster.qos0.form(&cluster.log);
@@ -452,13 +448,14 @@ async fn run(cluster: Cluster, disk: OnDisk, listener: TcpListener, services: Se
         groups: groups.clone(),
         store: Arc::clone(&disk.stores.rows),
     };
-    cluster.history.tend_replicas();
     let follow = async {
         let mut settings = cluster.control.settings();
         let known = settings.wait_for(Option::is_some).await;
         let Ok(Some(settings)) = known.map(|it| it.clone()) else {
             return;
         };
+        cluster.partitions.start_reads(settings.partitions);
+        cluster.history.tend_replicas();
         cluster.formats.reach_floor().await;
         form(&cluster, &settings);
         tokio::join!(

@@ -28,7 +28,8 @@ pub const FRESH_WITHIN: Duration = Duration::from_secs(1);
 
 /// This node's access to all partitions, wherever their replicas are. Cheap to clone.
 ///
-/// The methods that need the number of partitions panic before [`form`](Self::form).
+/// The methods that need the number of partitions panic before [`start_reads`](Self::start_reads), and
+/// those that need a stream panic before [`form`](Self::form).
 #[derive(Clone)]
 pub struct Partitions {
     /// This node and its incarnation.
@@ -54,13 +55,14 @@ pub struct Partitions {
     pub(crate) rounds: Arc<ReadRounds>,
     batches: Batches,
     large: Arc<LargeReads>,
-    formed: Arc<OnceLock<Formed>>,
+    /// Both are indexed by partition.
+    read_indexes: Arc<OnceLock<Vec<ReadIndexes>>>,
+    streams: Arc<OnceLock<Vec<Stream>>>,
 }
 
-/// Both are indexed by partition.
-struct Formed {
-    streams: Vec<Stream>,
-    read_indexes: Vec<ReadIndexes>,
+fn formed<T>(all: &OnceLock<Vec<T>>) -> &[T] {
+    all.get()
+        .expect("the data path is used after the cluster has formed")
 }
 
 impl Partitions {
@@ -90,32 +92,34 @@ impl Partitions {
             rounds: Arc::new(rounds),
             batches: Batches::default(),
             large: Arc::default(),
-            formed: Arc::default(),
+            read_indexes: Arc::default(),
+            streams: Arc::default(),
         }
     }
 
-    /// Starts the streams and read indexes. Called once, when the number of partitions is known.
-    pub fn form(&self, count: u16, format: ClusterFormat, fatal: FatalSwitch) {
-        let all = || (0..count).map(PartitionId);
-        self.formed.get_or_init(|| Formed {
-            streams: all()
-                .map(|it| Stream::start(it, self.clone(), format.clone(), fatal.clone()))
-                .collect(),
-            read_indexes: all()
-                .map(|it| ReadIndexes::start(it, self.clone()))
-                .collect(),
-        });
+    /// Starts the read indexes, by which the local replicas become [current](Groups::current). Called once, when the number of
+    /// partitions is known.
+    pub fn start_reads(&self, count: u16) {
+        let start = |it| ReadIndexes::start(PartitionId(it), self.clone());
+        self.read_indexes
+            .get_or_init(|| (0..count).map(start).collect());
         magpie_task::spawn(read_index::judge_replicas(self.clone()));
     }
 
-    /// Whether the number of partitions is known.
+    /// Starts the streams. Called once, when the cluster has reached the floor of the data format.
+    pub fn form(&self, format: ClusterFormat, fatal: FatalSwitch) {
+        let start = |it| Stream::start(it, self.clone(), format.clone(), fatal.clone());
+        self.streams.get_or_init(|| self.all().map(start).collect());
+    }
+
+    /// Whether the streams have started.
     pub fn is_formed(&self) -> bool {
-        self.formed.get().is_some()
+        self.streams.get().is_some()
     }
 
     /// The number of partitions, which is fixed when the cluster is created.
     pub fn count(&self) -> u16 {
-        u16::try_from(self.streams().len()).expect("at most 1024 partitions")
+        u16::try_from(formed(&self.read_indexes).len()).expect("at most 1024 partitions")
     }
 
     /// All partitions, in ascending order.
@@ -140,7 +144,7 @@ impl Partitions {
 
     /// This node's streams of writes, indexed by partition.
     pub fn streams(&self) -> &[Stream] {
-        &self.formed().streams
+        formed(&self.streams)
     }
 
     /// This node's stream of writes to a partition.
@@ -150,7 +154,7 @@ impl Partitions {
 
     /// The source of a partition's read indexes.
     pub fn read_indexes(&self, partition: PartitionId) -> &ReadIndexes {
-        &self.formed().read_indexes[usize::from(partition.0)]
+        &formed(&self.read_indexes)[usize::from(partition.0)]
     }
 
     /// The partitions that are unavailable.
@@ -205,12 +209,6 @@ impl Partitions {
             stop: &self.stop,
             deadline: self.config.publish_deadline,
         }
-    }
-
-    fn formed(&self) -> &Formed {
-        self.formed
-            .get()
-            .expect("the data path is used after the cluster has formed")
     }
 
     /// An index of the partition's log that covers everything committed before this call.

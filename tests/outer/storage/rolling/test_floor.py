@@ -88,7 +88,7 @@ def test_older_nodes_are_named_and_keep_serving(magpie, name):
 def test_more_data_than_the_budget_waits_for_the_operator(magpie):
     with sample(release(), "format-7") as cluster:
         one, two, three = cluster.nodes
-        for number in range(48):
+        for number in range(72):
             one.api.publish(f"picture/{number}", "x" * (512 << 10), qos=1, retain=True)
         restart([one, two], magpie)
         restart([three], magpie, {"memory_max": "64MiB"})
@@ -96,4 +96,4 @@ def test_more_data_than_the_budget_waits_for_the_operator(magpie):
             assert_waits(node, 7, "The data on node3 exceeds", "memory_max", "magpie ctl upgrade")
         one.ctl("upgrade")
         assert_serves(one)
-        assert len(mosquitto("sub", one, "-t", "picture/#", "-F", "%t", "-C", "48", "-W", "60")) == 48
+        assert len(mosquitto("sub", one, "-t", "picture/#", "-F", "%t", "-C", "72", "-W", "60")) == 72
