@@ -151,8 +151,9 @@ def test_data_that_fits_on_no_node_is_restored_through_a_temporary_one(magpie, t
 
 
 def fill(node: Node, partitions: int) -> None:
-    for partition in range(partitions):
-        for number in range(FILLED_TOPICS):
+    """Fills the partitions evenly, because their shares of the budget follow their use only after a second."""
+    for number in range(FILLED_TOPICS):
+        for partition in range(partitions):
             node.api.publish(key_in(partition, partitions, f"large/{number}/"), "x" * (128 << 10), retain=True)
 
 
