@@ -16,6 +16,9 @@ pytestmark = [pytest.mark.default, pytest.mark.debug, pytest.mark.timeout(4800)]
 def sample(magpie, name):
     cluster = SampleCluster(magpie)
     unpack(name, cluster.home)
+    # Release 0.6.0 refuses this setting.
+    for node in cluster.nodes:
+        del node.defaults["MAGPIE_CLUSTER__CLOCK_HOLD"]
     return cluster.configure({"cluster.heartbeat": STEADY["MAGPIE_CLUSTER__HEARTBEAT"]})
 
 
