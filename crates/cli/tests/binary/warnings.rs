@@ -66,6 +66,16 @@ fn a_cluster_with_logins_is_not_left_open_to_every_user() {
 }
 
 #[test]
+fn an_anonymous_listener_does_not_open_the_groups_to_the_users_of_another() {
+    let mut node = Node::new(&[("listeners.internal.allow_anonymous", "true")]);
+    node.listen("listeners.internal.listen");
+    node.start();
+    add_user(&node, "eve");
+    let why = node.try_ctl("membership add ann chat/1", "").unwrap_err();
+    assert!(why.contains("no ACL rule"), "{why}");
+}
+
+#[test]
 fn the_first_user_warns_that_it_locks_out_clients_without_credentials() {
     let node = Node::new(&[]).started();
     assert!(add_user(&node, "ann").contains(LOCKOUT));

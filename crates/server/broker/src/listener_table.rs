@@ -129,14 +129,10 @@ impl Listeners {
         most_open.unwrap_or(AnonymousAccess::Refused)
     }
 
-    /// Whether clients must log in. Anonymous clients on loopback do not count beside a listener
-    /// that other machines can reach.
+    /// Whether the clients of any listener must log in. Its users must be kept apart, even if another
+    /// listener trusts its own clients.
     pub(crate) fn requires_login(&self, authenticator: &Authenticator, policy: &Policy) -> bool {
-        let are_all_local = self.iter().all(|it| it.auth.is_loopback);
-        let mut outermost = self
-            .iter()
-            .filter(|it| are_all_local || !it.auth.is_loopback);
-        outermost.all(|Listener { auth, .. }| {
+        self.iter().any(|Listener { auth, .. }| {
             authenticator.anonymous_access(policy, auth.allow_anonymous, auth.is_loopback)
                 == AnonymousAccess::Refused
         })
