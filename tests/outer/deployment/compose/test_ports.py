@@ -30,3 +30,21 @@ def test_only_the_operator_publishes_an_anonymous_port(tmp_path, files, settings
     config = output([*command, "config", "--format=json"], 60, cwd=ROOT / "deploy/compose", env={"PATH": os.environ["PATH"]})
     published = [(port["target"], port.get("host_ip")) for port in json.loads(config)["services"]["balancer"]["ports"]]
     assert sorted(published) == sorted((expected | {9883: LOOPBACK}).items())
+
+
+@pytest.mark.parametrize(("variables", "file", "expected"), [
+    ({}, None, "local"),
+    ({}, "[cluster]\nchats = true\n# origins = []\n", "local"),
+    ({"ANONYMOUS_ADDRESS": LOOPBACK}, None, "local"),
+    ({}, '[websocket]\norigins = ["https://app.example.com"]\n', ""),
+    ({"ANONYMOUS_ADDRESS": "0.0.0.0"}, None, ""),
+    ({"MAGPIE_ALLOW_ANONYMOUS": "false"}, None, ""),
+])
+def test_only_local_pages_reach_an_anonymous_port_on_loopback(tmp_path, variables, file, expected):
+    (tmp_path / "magpie").write_text('#!/bin/sh\necho "$MAGPIE_WEBSOCKET__ORIGINS"\n')
+    (tmp_path / "magpie").chmod(0o755)
+    env = variables | {"PATH": f"{tmp_path}:{os.environ['PATH']}", "MAGPIE_HTTP__TRUSTED_PROXIES": LOOPBACK}
+    if file is not None:
+        (tmp_path / "magpie.toml").write_text(file)
+        env["MAGPIE_CONFIG"] = str(tmp_path / "magpie.toml")
+    assert output(["sh", ROOT / "deploy/docker/compose-entrypoint", "start"], 60, env=env).strip() == expected
