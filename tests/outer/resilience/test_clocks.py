@@ -261,6 +261,39 @@ def test_nothing_expired_is_served_after_a_long_stop(magpie):
         assert deleted not in {message["id"] for message in node.api.messages("door/deleted")["messages"]}
 
 
+def test_no_expired_message_is_counted_or_published_from_the_schedule(magpie):
+    cluster = Cluster(magpie, 1, STEADY, SETTINGS).with_chats()
+    clocks, node = Clocks(cluster), cluster.nodes[0]
+    with cluster:
+        node.api.publish("door/unlock", retain=True, delay_s=HOUR_S, expiry_s=60)
+        node.api.publish("door/greeting", retain=True, delay_s=HOUR_S, expiry_s=DAY_S)
+        node.api.publish("state/expired", retain=True, expiry_s=600)
+        node.api.publish("state/lasting", retain=True)
+        node.stop()
+        clocks.set(12 * HOUR_S, node)
+        node.start()
+        cluster.wait_ready()
+        await_alarms(cluster, "clock_hold", node)
+        wait_until("the retained messages are counted", WITHIN_S, lambda: retained_count(node) > 0)
+        assert retained_count(node) == 1
+
+        end_hold(cluster)
+        wait_until("both messages are due", WITHIN_S, lambda: not node.api.get("/delayed")["messages"])
+        door = Client(node.mqtt, "door")
+        door.subscribe("door/#", qos=1)
+        greeting = door.receive(packets.PUBLISH)
+        assert greeting.topic == "door/greeting" and 12 * HOUR_S < greeting.values(EXPIRY)[0] <= 13 * HOUR_S
+        assert [message["topic"] for message in node.api.get("/retained")["messages"]] == ["door/greeting", "state/lasting"]
+
+
+def retained_count(node: Node) -> int:
+    client = Client(node.mqtt, "counter")
+    client.subscribe("$SYS/broker/retained messages/count")
+    count = int(client.receive(packets.PUBLISH).payload)
+    client.disconnect()
+    return count
+
+
 def test_a_wrong_clock_on_the_first_restored_node_deletes_and_fires_nothing(magpie, tmp_path):
     backup = tmp_path / "backup"
     with Cluster(magpie, 1, STEADY, SETTINGS) as source:

@@ -3,9 +3,9 @@
 crate::description::declare! {
     /// Size of the scheduled messages of a partition that this node leads.
     DELAYED_BYTES: Gauge(partition) = "magpie_delayed_bytes";
-    /// Scheduled messages that became due in a partition that this node led: published, or denied because the publisher was banned, deleted or no
-    /// longer allowed.
-    DELAYED_DUE_TOTAL: Counter(result) = "magpie_delayed_due_total";
+    /// Scheduled messages that became due in a partition that this node led: published, denied because the publisher was banned, deleted or no
+    /// longer allowed, or expired because it was too late.
+    DELAYED_DUE_TOTAL: Counter(result = ["published", "denied", "expired"]) = "magpie_delayed_due_total";
     /// Scheduled messages of a partition that this node leads.
     DELAYED_MESSAGES: Gauge(partition) = "magpie_delayed_messages";
     /// Direct messages queued for another node.

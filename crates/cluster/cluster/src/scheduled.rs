@@ -123,20 +123,28 @@ impl Scheduler {
         let standings = checked.into_iter().zip(self.are_revoked(&due).await?);
         let allowed = standings.map(|(it, is_revoked)| it == Permission::Granted && !is_revoked);
         let published_ms = self.partitions.clock.later_ms();
-        let records =
-            due.iter()
-                .zip(publishes)
-                .zip(allowed)
-                .map(|(((at, _), (_, publish)), is_allowed)| match is_allowed {
-                    true => Record::Publish(Publish {
+        let mut records = Vec::new();
+        let mut results = Vec::new();
+        for (((at, scheduled), (_, publish)), is_allowed) in due.iter().zip(publishes).zip(allowed)
+        {
+            let late_s = published_ms.saturating_sub(scheduled.due_ms) / 1000;
+            let (record, result) = match when_due(publish.message, *at, late_s) {
+                Some(message) if is_allowed => {
+                    let publish = Publish {
                         published_ms,
                         condition: Some(Condition::Scheduled(*at)),
-                        message: with_origin(publish.message, *at),
+                        message,
                         ..publish
-                    }),
-                    false => ScheduleRecord::Cancel(*at).into(),
-                });
-        let (this, records) = (Arc::clone(self), Vec::from_iter(records));
+                    };
+                    (Record::Publish(publish), "published")
+                }
+                Some(_) => (ScheduleRecord::Cancel(*at).into(), "denied"),
+                None => (ScheduleRecord::Cancel(*at).into(), "expired"),
+            };
+            records.push(record);
+            results.push(result);
+        }
+        let this = Arc::clone(self);
         uncancelled(async move {
             let Done::Taken { committed, .. } = this
                 .partitions
@@ -147,20 +155,15 @@ impl Scheduler {
             else {
                 return None;
             };
-            let (mut published, mut denied) = (Vec::new(), 0);
-            for (_, record) in (0..)
-                .zip(records)
+            let mut published = Vec::new();
+            for (_, (record, result)) in (0..)
+                .zip(records.into_iter().zip(results))
                 .filter(|(ordinal, _)| committed.exceptions.iter().all(|it| it.0 != *ordinal))
             {
-                match record {
-                    Record::Publish(publish) => published.push(publish),
-                    _ => denied += 1,
+                magpie_metrics::DELAYED_DUE_TOTAL.with(result).increment(1);
+                if let Record::Publish(publish) = record {
+                    published.push(publish);
                 }
-            }
-            for (result, count) in [("published", published.len() as u64), ("denied", denied)] {
-                magpie_metrics::DELAYED_DUE_TOTAL
-                    .with(result)
-                    .increment(count);
             }
             this.sessions.hand_over(&published).await;
             Some(())
@@ -180,12 +183,19 @@ impl Scheduler {
     }
 }
 
-/// Records where a message has waited, so that both its ids can delete it, and a restore does not
-/// publish it again after that.
-fn with_origin(mut message: Arc<Message>, at: Position) -> Arc<Message> {
+/// The message as it is published, `late_s` after it was due; `None` if it has expired by then.
+///
+/// It records where the message has waited, so that both its ids can delete it, and a restore does
+/// not publish it again after that.
+fn when_due(mut message: Arc<Message>, at: Position, late_s: u64) -> Option<Arc<Message>> {
     let properties = &mut Arc::make_mut(&mut message).properties;
-    properties.get_or_insert_default().scheduled = Some(at.0);
-    message
+    let properties = properties.get_or_insert_default();
+    properties.scheduled = Some(at.0);
+    if let Some(interval_s) = properties.expiry_interval_s.as_mut().filter(|_| late_s > 0) {
+        let late_s = u32::try_from(late_s).ok().filter(|it| it < interval_s)?;
+        *interval_s -= late_s;
+    }
+    Some(message)
 }
 
 /// Finds the messages that are due. During a hold, those that were scheduled since the jump lie

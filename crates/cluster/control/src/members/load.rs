@@ -89,8 +89,14 @@ impl Loads {
         }
     }
 
-    /// Stores the broker's load report.
-    pub fn report(&self, load: Load) {
+    /// Stores the broker's load report. It counts the retained messages here and not for each ping,
+    /// because that visits all expired ones while a jump of the clocks is held.
+    pub fn report(&self, mut load: Load) {
+        let now_ms = self.node.groups.clock().later_ms();
+        load.retained = self.sum_of_led(|state| {
+            let retained = state.retained();
+            retained.count() - retained.count_expired(now_ms)
+        });
         *self.load.load.lock() = load;
     }
 
@@ -99,18 +105,17 @@ impl Loads {
         let own = &self.load;
         let mut load = *own.load.lock();
         load.uptime_s = own.started.elapsed().as_secs();
-        for (_, group) in self.node.groups.partitions() {
-            if group.is_leader() {
-                let (waiting, retained) = group.with_state(|state: &PartitionState| {
-                    let sessions = state.sessions();
-                    let waiting = sessions.count().saturating_sub(sessions.attached_count());
-                    (waiting, state.retained().count())
-                });
-                load.sessions_waiting += waiting as u64;
-                load.retained += retained as u64;
-            }
-        }
+        load.sessions_waiting += self.sum_of_led(|state| {
+            let sessions = state.sessions();
+            sessions.count().saturating_sub(sessions.attached_count())
+        });
         load
+    }
+
+    fn sum_of_led(&self, count: impl Fn(&PartitionState) -> usize) -> u64 {
+        let groups = self.node.groups.partitions().into_iter();
+        let led = groups.filter(|(_, group)| group.is_leader());
+        led.map(|(_, group)| group.with_state(&count) as u64).sum()
     }
 
     /// The loads of the members that are up and responded recently, this node first.
