@@ -61,6 +61,28 @@ def test_a_node_is_rebuilt_and_returns_without_the_text_that_was_erased_meanwhil
         assert [it["payload"] for it in lost.api.messages(topic)["messages"]] == [kept]
 
 
+@pytest.mark.default
+def test_a_move_beside_a_dead_replica_does_not_stop_its_rebuild(magpie):
+    partitions = 4
+    with Cluster(magpie, 4, STEADY, {"partitions": partitions, "cluster.rebuild_after": "1s"}) as cluster:
+        asked, _, lost, returning = cluster.nodes
+        asked.api.keep_history()
+        topics = [key_in(it, partitions, "chat/") for it in range(partitions)]
+        for topic in topics:
+            asked.api.publish(topic, "kept")
+        returning.kill()
+        await_replicas(cluster.others(returning), partitions)
+
+        asked.ctl("settings", "set", "cluster.rebuild_after", "1h")
+        lost.kill()
+        await_down(asked, lost)
+        returning.start()
+        wait_until("a replica moves to the node", 90, lambda: any(returning.name in it for it in voters(asked).values()), every=0.5)
+        asked.ctl("settings", "set", "cluster.rebuild_after", "1s")
+        await_replicas(cluster.others(lost), partitions)
+        assert [[it["payload"] for it in returning.api.messages(topic)["messages"]] for topic in topics] == [["kept"]] * partitions
+
+
 @pytest.mark.long
 @pytest.mark.timeout(1200)
 def test_seven_nodes_lose_four_without_an_operator_or_a_lost_message(magpie, random):

@@ -290,7 +290,7 @@ impl PartitionLeader {
         false
     }
 
-    /// The voters that must leave, while a wanted replica still lacks history. They stay until it is copied; otherwise a few moves in a
+    /// The voters that must leave, while a wanted, live replica still lacks history. They stay until it is copied; otherwise a few moves in a
     /// row would drop every copy. An unreachable one stays unless the leader is known to have all history, since it may have the only copy.
     /// The same holds while the leader has queued messages that it cannot read.
     async fn history_donors(
@@ -316,7 +316,12 @@ impl PartitionLeader {
         }
         // Awaited history that a move loses is copied from the backup again.
         let counts_awaited = group.with_state(|state| state.history().awaited().is_none());
-        for node in wanted {
+        // A dead replica copies nothing. Waiting for it would keep the move from ending, and so
+        // the replica from being rebuilt.
+        let mut copying = wanted.clone();
+        self.control
+            .state(|state| copying.retain(|it| state.is_up(*it)));
+        for node in &copying {
             let is_complete = archives.is_complete(partition, Some(*node), counts_awaited);
             if !is_complete.await {
                 return Some(donors);

@@ -47,7 +47,11 @@ pub fn plan(state: &ControlState, observed: &Observed) -> Option<(PartitionId, V
     if repairs.peek().is_some() {
         return repairs.find(|(partition, replicas)| {
             let before = &state.placement[partition];
-            let mut added = replicas.iter().filter(|it| !before.contains(it));
+            // A voter that was about to leave has the replica, and cannot drop it until this step.
+            let voters = observed.moving.get(partition);
+            let has_it =
+                |it: &NodeId| before.contains(it) || voters.is_some_and(|all| all.contains(it));
+            let mut added = replicas.iter().filter(|it| !has_it(it));
             added.all(|it| !planner.busy.contains(it) && !observed.scrubbing.contains(it))
         });
     }

@@ -487,3 +487,17 @@ fn the_factor_grows_and_shrinks_first_on_a_node_that_is_down() {
         assert_ne!(loaded.set_replication_factor(factor), ControlAnswer::Done);
     }
 }
+
+#[test]
+fn a_leaving_voter_takes_the_place_of_a_removed_member() {
+    let mut model = Model::new("----", 1, 3);
+    let partition = PartitionId(0);
+    let placed = model.state.placement[&partition].clone();
+    let leaving = (0..4).map(NodeId).find(|it| !placed.contains(it)).unwrap();
+    model.voters.get_mut(&partition).unwrap().insert(leaving);
+    // Its replica is no longer placed on it, and so counts as a leftover.
+    model.scrubbing.insert(leaving);
+    model.state.remove(placed[2]);
+    let (_, replicas) = plan(&model.state, &model.observed()).unwrap();
+    assert_eq!(replicas, [placed[0], placed[1], leaving]);
+}
