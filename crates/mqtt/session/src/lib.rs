@@ -30,6 +30,7 @@ mod violation;
 mod will;
 
 pub use close::{CloseCause, Eviction};
+pub use connect::client_id_of;
 pub use connection::Connection;
 pub use connection::footprint::{Footprint, SUBSCRIPTION_BYTES};
 pub use established::{is_in_order, is_queue_pair, queue_group, refuses_queue};

@@ -47,11 +47,12 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
+use magpie_cluster::Cluster;
 use magpie_codec::{Decoder, Oversized, Overtaking, ReasonCode};
 use magpie_inbox::{Inbox, SLICE_BYTES_MIN};
 use magpie_session as session;
 use magpie_session::{CloseCause, Eviction};
-use magpie_state::{CloseKind, SessionProgress};
+use magpie_state::{CloseKind, SessionProgress, partition_of};
 use magpie_task::Backoff;
 use magpie_transport::{Peer, Stream};
 use tokio::sync::oneshot;
@@ -234,7 +235,11 @@ impl Driver {
             was_too_fast: false,
             socket: opened.stream,
             decoder: Decoder::server(node.config.session.decoder_limits()),
-            session: session::Connection::new(limits, random_id(), opened.opened_at),
+            session: session::Connection::new(
+                limits,
+                connection_id(&node.cluster),
+                opened.opened_at,
+            ),
             is_stalled: false,
             intake: Intake::Light,
             oversized: None,
@@ -557,6 +562,22 @@ impl Driver {
         (!could_write && self.out.can_write(&self.node))
             || (!could_deliver && self.out.can_deliver(&self.node))
     }
+}
+
+/// A client without a Client Identifier gets one that is derived from this. During an outage, it
+/// therefore avoids the unavailable partitions.
+fn connection_id(cluster: &Cluster) -> u128 {
+    const ATTEMPTS_MAX: usize = 64;
+    let unavailable = cluster.outages.list();
+    let is_available = |id: &u128| {
+        unavailable.is_empty()
+            || !unavailable.contains(&partition_of(
+                &session::client_id_of(*id),
+                cluster.partitions(),
+            ))
+    };
+    let mut ids = std::iter::repeat_with(random_id).take(ATTEMPTS_MAX);
+    ids.find(is_available).unwrap_or_else(random_id)
 }
 
 fn random_id() -> u128 {

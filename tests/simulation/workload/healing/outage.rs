@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use futures::future::try_join_all;
-use magpie_codec::{ConnectProperties, Packet, QoS};
+use magpie_codec::{ConnectProperties, Packet, QoS, Text};
 use magpie_state::partition_of;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -22,6 +22,8 @@ use crate::workload::slowness::sick_node::promptly;
 use crate::workload::slowness::violates;
 use crate::world::World;
 
+/// With ids from any partition, at least one of so many would almost surely be refused.
+const NAMELESS_CLIENTS: usize = 4;
 const SERVES: &str = "a request that needs no lost partition succeeds";
 const REFUSES: &str = "a request that needs a lost partition fails at once, and names it";
 const KEEPS: &str = "an outage costs no available session a message";
@@ -232,6 +234,16 @@ impl Names {
             let publishing = async { request.ask(node).await.context("refused") };
             promptly(world, "POST /publish", publishing).await?;
             promptly(world, "a delivery", guest.expect_message("hello")).await?;
+            for _ in 0..NAMELESS_CLIENTS {
+                let claims = json!({"sub": name, "root": true});
+                let opening = Canary::open(node, "nameless", claims, |it| {
+                    it.client_id = Text::from_static("")
+                });
+                promptly(world, "a CONNECT without a client id", opening)
+                    .await?
+                    .disconnect()
+                    .await;
+            }
             anyhow::Ok(guest)
         };
         let mut guest = serving.await.map_err(violates(SERVES))?;
