@@ -93,7 +93,7 @@ fn plain(value: &Value) -> Option<String> {
 ///
 /// # Errors
 /// The quotation marks are wrong, a column is named twice, a value has no column name, or a line
-/// ends before one of the columns `required`, whose values may be empty.
+/// ends before one of the columns `required`, whose values may be empty but not NULL.
 pub(in crate::ctl) fn from_csv(
     text: &str,
     header: Header<'_>,
@@ -102,9 +102,17 @@ pub(in crate::ctl) fn from_csv(
     let Some(separator) = separator(text, header) else {
         return Ok(None);
     };
-    let mut names = Vec::new();
+    let mut names = Vec::<String>::new();
     let mut rows = Vec::new();
     for (number, record) in records(text, separator)? {
+        // An empty subject stands for everybody, and a user may really have this name.
+        let mut nulls = names.iter().zip(&record).filter(|(_, it)| it.is_none());
+        if let Some((name, _)) = nulls.find(|(it, _)| required.contains(&it.as_str())) {
+            bail!(
+                "line {number} has NULL in the column `{name}`: leave the value empty, or put it in quotation marks if it is a name"
+            );
+        }
+        let record = Vec::from_iter(record.into_iter().map(Option::unwrap_or_default));
         let mut columns: Vec<String> = record.iter().map(|name| column(name)).collect();
         // Spreadsheets and data frames leave the column of row numbers unnamed.
         if columns[0].is_empty() {
@@ -178,11 +186,14 @@ fn column(name: &str) -> String {
     name.trim().to_lowercase().replace(is_space, "_")
 }
 
+/// The fields of a line. `None` is the unquoted `NULL` or `\N` of a database's export.
+type Record = Vec<Option<String>>;
+
 /// Splits CSV (RFC 4180) into records, each with its first line number. Spaces around a field count only within quotation marks.
 ///
 /// The parser reads one field at a time, because the reader of whole records can only trim all
 /// fields or none, which would change a quoted password, and it accepts an unclosed quotation mark.
-fn records(text: &str, separator: char) -> anyhow::Result<Vec<(usize, Vec<String>)>> {
+fn records(text: &str, separator: char) -> anyhow::Result<Vec<(usize, Record)>> {
     let mut parser = ReaderBuilder::new()
         .delimiter(separator as u8)
         .terminator(Terminator::Any(b'\n'))
@@ -193,7 +204,8 @@ fn records(text: &str, separator: char) -> anyhow::Result<Vec<(usize, Vec<String
     let mut rest = text.as_str();
     let mut records = Vec::new();
     let mut record = Vec::new();
-    let is_padding = |it: char| it.is_whitespace() && it != separator;
+    // Each of several joined files may begin with a byte order mark.
+    let is_padding = |it: char| (it.is_whitespace() || it == '\u{feff}') && it != separator;
     let mut line = 1;
     let mut first_line = 1;
     loop {
@@ -217,7 +229,8 @@ fn records(text: &str, separator: char) -> anyhow::Result<Vec<(usize, Vec<String
             );
         }
         let padding = raw.len() - raw.trim_end().len();
-        record.push(String::from_utf8_lossy(&buffer[..written - padding]).into_owned());
+        let value = String::from_utf8_lossy(&buffer[..written - padding]).into_owned();
+        record.push(Some(value).filter(|_| !matches!(raw.trim_end(), "NULL" | "\\N")));
         if is_last {
             records.push((first_line, std::mem::take(&mut record)));
         }
@@ -250,6 +263,7 @@ mod tests {
             "Our users;\r\n;\r\nUser ID;Password;\r\nann;x;\r\n;;\r\nben;\"a \"\"b\"\", c\";",
             "\"user_id\"\t\"password\"\nann\tx\nben\ta \"b\", c",
             "user_id|password\nann|x\nuser_id|password\nben|a \"b\", c",
+            "user_id,password\nann,x\n\u{feff}user_id,password\nben,\"a \"\"b\"\", c\"",
             "# user_id, password\nuser_id, password\n ann , x\nben, \"a \"\"b\"\", c\" \n",
         ] {
             let expected = ["user_id=ann|password=x", "user_id=ben|password=a \"b\", c"];
@@ -277,6 +291,7 @@ mod tests {
             "user_id,password\nann,\"hunter\nben,\"two\n",
             "user_id,password\nann,\"hunter\"2\n",
             "user_id,password,group\nann,hunter\n",
+            "user_id,password,group\nann,hunter,NULL\n",
             "\nuser_id,password,password\nann,hunter,2\n",
         ] {
             let error = read(text).unwrap_err().to_string();
@@ -293,6 +308,13 @@ mod tests {
         let rows = from_csv(text, HEADER, &[]).unwrap().unwrap();
         let places = Vec::from_iter(rows.iter().map(|row| row.place));
         assert_eq!(places, [Place::Line(5), Place::Line(8)]);
+    }
+
+    #[test]
+    fn the_null_of_a_database_is_no_password() {
+        let rows = read("user_id,password\nann,NULL\nben,\\N\r\ncat,\"NULL\"\n").unwrap();
+        let expected = ["user_id=ann", "user_id=ben", "user_id=cat|password=NULL"];
+        assert_eq!(rows.unwrap(), expected);
     }
 
     #[test]
