@@ -11,8 +11,10 @@ use rustix::process::{Resource, Rlimit, setrlimit};
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
+use crate::growth::Measurements;
 use crate::plan::Plan;
 use crate::record::Violation;
+use crate::workload::growth::MEASUREMENTS;
 use crate::{os, story, world};
 
 /// The CPU time after which a run counts as stuck in a loop.
@@ -31,6 +33,8 @@ pub(crate) struct Outcome {
     pub(crate) cpu: Duration,
     pub(crate) counts: BTreeMap<String, u64>,
     pub(crate) story: String,
+    /// Empty unless the plan measures costs.
+    pub(crate) measurements: Measurements,
 }
 
 /// `log` is a filter for the nodes' logs, as in the setting `log_level`.
@@ -124,6 +128,7 @@ fn finish(violations: Vec<Violation>) -> ! {
         cpu: Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default(),
         counts: story::counts(),
         story: story::text(),
+        measurements: os::lock(&MEASUREMENTS).take().unwrap_or_default(),
     };
     let written = serde_json::to_vec(&outcome).map(|it| fs::write("outcome", it));
     std::process::exit(i32::from(!matches!(written, Ok(Ok(())))))

@@ -2,9 +2,10 @@
 
 use std::sync::Mutex;
 
-use magpie_failpoint::simulated::Simulation;
+use magpie_failpoint::simulated::{Scale, Simulation};
 
 use crate::os::{lock, threads};
+use crate::plan::Plan;
 use crate::story::count;
 
 /// The groups of sizes in the source.
@@ -27,6 +28,10 @@ pub(crate) const SIZES: [&str; 14] = [
 
 /// This size is tiny only in the plan of [`Fault::Ceiling`](crate::plan::Fault::Ceiling).
 pub(crate) const MEMORY_BUDGET: &str = "memory budget";
+
+/// The generator of costs divides all sizes by this, so that its 3,000 items cross the thresholds
+/// that 192,000 would.
+const SIZE_DIVISOR: u32 = 64;
 
 /// The fail points of a node.
 pub(crate) const POINTS: [&str; 23] = [
@@ -96,19 +101,30 @@ fn springs_trap(point: &str, node: usize) -> bool {
 
 struct Hooks {
     tiny: Vec<String>,
+    /// The scale of all other groups.
+    scale: Scale,
 }
 
-pub(crate) fn install(tiny: Vec<String>) {
-    magpie_failpoint::simulated::install(Box::leak(Box::new(Hooks { tiny })));
+pub(crate) fn install(plan: &Plan) {
+    let scale = match plan.growth {
+        Some(_) => Scale::DividedBy(SIZE_DIVISOR),
+        None => Scale::Normal,
+    };
+    let tiny = plan.tiny.clone();
+    magpie_failpoint::simulated::install(Box::leak(Box::new(Hooks { tiny, scale })));
 }
 
 impl Simulation for Hooks {
-    fn is_tiny(&self, group: &str) -> bool {
+    fn scale(&self, group: &str) -> Scale {
         assert!(
             SIZES.contains(&group) || group == MEMORY_BUDGET,
             "add {group:?} to `SIZES`"
         );
-        self.tiny.iter().any(|it| it == group)
+        if self.tiny.iter().any(|it| it == group) {
+            Scale::Tiny
+        } else {
+            self.scale
+        }
     }
 
     fn count_case(&self, name: &str) {

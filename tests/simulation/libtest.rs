@@ -7,7 +7,7 @@ use std::process::ExitCode;
 #[command(next_help_heading = "Options of cargo test")]
 pub(crate) struct Options {
     /// Run only the tests whose names contain one of these
-    filters: Vec<String>,
+    pub(crate) filters: Vec<String>,
     /// Leave out the tests whose names contain this
     #[arg(long, value_name = "FILTER")]
     skip: Vec<String>,

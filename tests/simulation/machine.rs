@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use crate::certificates;
 use crate::network;
 use crate::os::disk::Disk;
-use crate::os::{Process, lock, threads};
+use crate::os::{Process, lock, meter, threads};
 use crate::plan::{LIVE, PAUSE_MAX, Plan};
 use crate::record::PREVIEW_BYTES;
 use crate::story::{count, tell};
@@ -256,7 +256,12 @@ impl Machine {
         }));
         let metrics = self.metrics.clone();
         spawn(process, move || {
-            let runtime = tokio::runtime::Builder::new_current_thread()
+            let mut builder = tokio::runtime::Builder::new_current_thread();
+            if meter::is_instrumented() {
+                builder.event_interval(1);
+                meter::watch_polls();
+            }
+            let runtime = builder
                 .enable_time()
                 // A simulated thread keeps its stack when it ends.
                 .thread_keep_alive(Duration::from_secs(3600))

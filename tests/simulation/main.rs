@@ -15,6 +15,7 @@ mod supported {
     pub(crate) mod check;
     pub(crate) mod child;
     pub(crate) mod coverage;
+    pub(crate) mod growth;
     pub(crate) mod hooks;
     pub(crate) mod machine;
     pub(crate) mod network;

@@ -5,6 +5,7 @@
 
 pub(crate) mod disk;
 mod interpose;
+pub(crate) mod meter;
 pub(crate) mod threads;
 
 use std::path::{Path, PathBuf};

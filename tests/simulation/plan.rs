@@ -4,6 +4,7 @@
 
 mod faults;
 mod generate;
+mod growth;
 mod healing;
 
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use faults::{Effect, Fault, Filter, Side, Slowness, Sources};
+pub(crate) use growth::Growth;
 pub(crate) use healing::{Event, Mishap, Stage, Victims};
 
 /// Open to all devices, unless a rule or a token denies them.
@@ -137,6 +139,9 @@ pub(crate) struct Plan {
     pub(crate) devices: Vec<Profile>,
     /// If set, all is deleted at the end, and after this many seconds nothing may be left.
     pub(crate) empty_within_s: Option<u64>,
+    /// If set, the run measures costs, and has no steps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) growth: Option<Growth>,
     /// Each with its time in milliseconds after the set-up, ascending.
     pub(crate) steps: Vec<(u64, Step)>,
 }

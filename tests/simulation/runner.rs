@@ -16,7 +16,7 @@ use crate::os::{children_cpu_time, lock, pin_to_core};
 use crate::plan::Plan;
 use crate::record::Violation;
 use crate::shrink::shrink;
-use crate::{coverage, self_test, stored};
+use crate::{coverage, growth, self_test, stored};
 
 /// Without options, runs two fixed seeds and the plans in `regressions/`.
 #[derive(Parser)]
@@ -60,6 +60,12 @@ struct Args {
     /// The filter for the nodes' logs in the story, as in the setting `log_level`
     #[arg(long, default_value = "info,openraft=error,turmoil=off")]
     log: String,
+    /// Run the generator of costs, which needs the build of `.ci/growth`. The filters select probes
+    #[arg(long, conflicts_with_all = ["seed", "seeds", "seconds", "plan", "list"])]
+    growth: bool,
+    /// Let the generator of costs grow only this dimension; may be repeated
+    #[arg(long, requires = "growth", value_name = "NAME")]
+    dimension: Vec<String>,
     #[arg(long, hide = true)]
     child: bool,
     #[command(flatten)]
@@ -97,6 +103,10 @@ pub(crate) fn main() -> anyhow::Result<ExitCode> {
     let args = Args::parse();
     if args.child {
         return child::serve(&args.log).map(|()| ExitCode::FAILURE);
+    }
+    if args.growth {
+        child::clean_up();
+        return growth::compare(&args.libtest.filters, &args.dimension, &args.log);
     }
     let (began, totals) = (Instant::now(), Mutex::new(Totals::default()));
     let goes_on = |_: &_| args.seconds.is_none_or(|it| began.elapsed().as_secs() < it);
@@ -263,7 +273,7 @@ fn run(args: &Args, name: &str, mut plan: Plan) -> anyhow::Result<Outcome> {
 }
 
 /// Writes the plan and the story, and returns their path without an extension.
-fn save(name: &str, plan: &Plan, outcome: &Outcome) -> anyhow::Result<PathBuf> {
+pub(crate) fn save(name: &str, plan: &Plan, outcome: &Outcome) -> anyhow::Result<PathBuf> {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("simulation");
     fs::create_dir_all(&dir)?;
     let mut story = outcome.story.clone();

@@ -50,6 +50,11 @@ pub(crate) fn text() -> String {
     lock(&STORY).clone()
 }
 
+/// The memory that the story takes.
+pub(crate) fn heap_bytes() -> u64 {
+    lock(&STORY).capacity() as u64
+}
+
 /// Equal for two runs only if all clients saw the same at the same times, and all threads ran in the same order.
 pub(crate) fn digest() -> u64 {
     *lock(&DIGEST) ^ threads::trace()

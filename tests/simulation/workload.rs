@@ -20,6 +20,7 @@ mod erasures;
 pub(crate) mod faults;
 mod fleet;
 mod greed;
+pub(crate) mod growth;
 pub(crate) mod healing;
 mod hoarder;
 pub(crate) mod import;

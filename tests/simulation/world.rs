@@ -19,6 +19,7 @@ use crate::record::{At, Record, Violation};
 use crate::story::count;
 use crate::workload::backups::Backups;
 use crate::workload::changes::Denials;
+use crate::workload::growth;
 use crate::workload::healing::factor::Factor;
 use crate::workload::settings::Configured;
 use crate::{check, hooks, scenario};
@@ -78,7 +79,7 @@ pub(crate) fn run(plan: Plan) -> Vec<Violation> {
     let metrics = Metrics::install().expect("the only recorder");
     magpie_dial::simulated::install(&Stacks);
     count(format_args!("cluster: {} nodes", plan.nodes));
-    hooks::install(plan.tiny.clone());
+    hooks::install(&plan);
     let latency_max = Duration::from_millis(plan.latency_max_ms);
     let mut sim = turmoil::Builder::new()
         .rng_seed(plan.seed)
@@ -115,8 +116,14 @@ pub(crate) fn run(plan: Plan) -> Vec<Violation> {
     });
     let directed = Rc::clone(&world);
     sim.client(CLIENTS, async move {
+        let playing = async {
+            match &directed.plan.growth {
+                Some(growth) => Box::pin(growth::play(&directed, growth)).await,
+                None => scenario::play(&directed).await,
+            }
+        };
         let result = tokio::select! {
-            result = scenario::play(&directed) => result,
+            result = playing => result,
             result = directed.supervise() => result,
         };
         directed.record.borrow_mut().violations.extend(result.err());

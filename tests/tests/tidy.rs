@@ -9,6 +9,7 @@ mod tidy {
     mod conformance;
     mod features;
     mod floor;
+    mod growth;
     mod messenger;
     mod methods;
     mod metrics;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use libc::{clockid_t, off64_t, pthread_t, timespec};
 
 use super::threads::{self, Thread, is_simulated};
-use super::{EPOCH_MS, below_home, now, random, true_time};
+use super::{EPOCH_MS, below_home, meter, now, random, true_time};
 
 /// The monotonic clock at the start. Code that subtracts from the current instant needs a past.
 const BOOTED: Duration = Duration::from_secs(1_000_000);
@@ -177,6 +177,7 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_i
         type Real = unsafe extern "C" fn(clockid_t, *mut timespec) -> c_int;
         return unsafe { real!(c"clock_gettime" as Real)(clock, time) };
     }
+    meter::note_clock_read();
     let reading = match clock {
         libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE => {
             let skew_ms = threads::process().map_or(0, |it| it.skew_ms.load(Relaxed));

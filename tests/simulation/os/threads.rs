@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::{Process, interpose, lock, now, random};
+use super::{Process, interpose, lock, meter, now, random};
 
 /// A thread that yields this often without a wait spins for something that takes time.
 const YIELDS_MAX: u32 = 100;
@@ -185,14 +185,16 @@ pub(super) fn yield_now() {
 
 /// Lets other threads run until this one is chosen again. Returns `Ready` if it was woken.
 fn switch(wait: Wait) -> Wait {
-    let own = own();
-    with(own, |entry| entry.wait = wait);
-    let next = choose();
-    if !std::ptr::eq(next, own) {
-        next.give_turn();
-        own.await_turn();
-    }
-    with(own, |entry| std::mem::replace(&mut entry.wait, Wait::Ready))
+    meter::pause(|| {
+        let own = own();
+        with(own, |entry| entry.wait = wait);
+        let next = choose();
+        if !std::ptr::eq(next, own) {
+            next.give_turn();
+            own.await_turn();
+        }
+        with(own, |entry| std::mem::replace(&mut entry.wait, Wait::Ready))
+    })
 }
 
 fn choose() -> &'static Thread {

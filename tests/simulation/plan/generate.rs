@@ -279,6 +279,7 @@ impl Generator {
             has_backup_parts: rng.bool(),
             is_imported: false,
             has_sensors: false,
+            growth: None,
             rule: (has_history && (has_edits || rng.u8(..5) > 0)).then(|| pick(&mut rng, &RULES)),
             sink: pick(
                 &mut rng,

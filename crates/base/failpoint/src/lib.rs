@@ -23,7 +23,7 @@ use std::time::SystemTime;
 
 #[cfg(debug_assertions)]
 pub use armed::{CLOCK_VARIABLE, FILE_VARIABLE, hit, is_armed};
-pub use size::Size;
+pub use size::{Quantity, Size};
 
 /// A place where a test can stop the process: a name, and slices of bytes that tell what it is about. Evaluates nothing unless some point is
 /// armed.

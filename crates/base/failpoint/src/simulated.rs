@@ -4,10 +4,21 @@ use std::sync::OnceLock;
 
 static SIMULATION: OnceLock<&'static dyn Simulation> = OnceLock::new();
 
+/// The value that a [size](crate::Size) has in the simulation.
+#[derive(Debug, Clone, Copy)]
+pub enum Scale {
+    /// As in a release.
+    Normal,
+    /// This fraction of the normal value, but no less than the tiny one.
+    DividedBy(u32),
+    /// So small that a few messages exceed it.
+    Tiny,
+}
+
 /// The simulation, as a node sees it.
 pub trait Simulation: Sync {
-    /// Whether the [sizes](crate::Size) of this group are tiny.
-    fn is_tiny(&self, group: &str) -> bool;
+    /// How large the [sizes](crate::Size) of this group are.
+    fn scale(&self, group: &str) -> Scale;
 
     /// The calling thread has reached a fail point. This does not return if its node dies there.
     fn reach(&self, point: &str);

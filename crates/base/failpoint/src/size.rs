@@ -1,5 +1,10 @@
 //! Sizes of steps, pages and buffers that the simulation can make tiny, so that a few messages cross their boundaries.
 
+use std::time::Duration;
+
+#[cfg(debug_assertions)]
+use crate::simulated::{self, Scale};
+
 /// A size that is a constant in a release.
 #[derive(Debug, Clone, Copy)]
 #[cfg_attr(
@@ -12,7 +17,7 @@ pub struct Size<T> {
     tiny: T,
 }
 
-impl<T: Copy> Size<T> {
+impl<T: Quantity> Size<T> {
     /// The sizes of one `group` are tiny together.
     pub const fn new(normal: T, group: &'static str, tiny: T) -> Self {
         Self {
@@ -26,9 +31,44 @@ impl<T: Copy> Size<T> {
     #[inline]
     pub fn get(self) -> T {
         #[cfg(debug_assertions)]
-        if crate::simulated::installed().is_some_and(|it| it.is_tiny(self.group)) {
-            return self.tiny;
+        if let Some(simulation) = simulated::installed() {
+            return match simulation.scale(self.group) {
+                Scale::Normal => self.normal,
+                Scale::DividedBy(divisor) => self.normal.divided_by(divisor, self.tiny),
+                Scale::Tiny => self.tiny,
+            };
         }
         self.normal
     }
 }
+
+/// The type of a [`Size`].
+pub trait Quantity: Copy {
+    /// Divides a count or a number of bytes, to no less than `least`. Other values stay as they are.
+    #[must_use]
+    fn divided_by(self, _divisor: u32, _least: Self) -> Self {
+        self
+    }
+}
+
+impl Quantity for u32 {
+    fn divided_by(self, divisor: u32, least: Self) -> Self {
+        least.max(self / divisor)
+    }
+}
+
+impl Quantity for u64 {
+    fn divided_by(self, divisor: u32, least: Self) -> Self {
+        least.max(self / Self::from(divisor))
+    }
+}
+
+impl Quantity for usize {
+    fn divided_by(self, divisor: u32, least: Self) -> Self {
+        least.max(self / divisor as Self)
+    }
+}
+
+impl Quantity for Duration {}
+
+impl<T: Copy> Quantity for Option<T> {}
