@@ -54,6 +54,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "failpoint",
             "metrics",
             "raft",
+            "router",
             "rpc",
             "state",
             "storage",

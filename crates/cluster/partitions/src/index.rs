@@ -10,6 +10,8 @@ mod changed_chats;
 mod columns;
 mod erased;
 mod follow;
+mod kept_topics;
+mod matcher;
 mod queue_size;
 mod records;
 mod repair;
@@ -24,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_codec::{TopicFilter, TopicName};
+use magpie_failpoint::Size;
 use magpie_raft::{RaftGroup, RawAccess};
 use magpie_state::Position;
 use magpie_state::partition::{PartitionState, Sender};
@@ -37,6 +40,7 @@ pub use admission::{MESSAGE_BYTES, TOPIC_BYTES};
 use cache::Cache;
 pub use erased::ErasedKept;
 use follow::Followed;
+use matcher::Matcher;
 pub use queue_size::{Cut, QueueSize};
 pub use records::Records;
 pub use repair::LocalCopy;
@@ -48,7 +52,7 @@ use topics::Publisher;
 /// Records of one answer to a question for positions, in bytes.
 const AT_BYTES: usize = 1 << 20;
 /// Messages that a search goes past before it lets others in.
-const PLACES: u32 = 1 << 16;
+const PLACES: Size<u32> = Size::new(1 << 16, "queue page", 8);
 /// A replica that has not applied what is asked for by then does not answer.
 const APPLIED_WITHIN: Duration = Duration::from_millis(500);
 
@@ -153,9 +157,10 @@ impl PartitionIndex {
         after: Position,
         bytes_max: usize,
     ) -> io::Result<Fetched> {
+        let filters = Matcher::of(filters);
         loop {
             let installs = self.group.installs();
-            let fetched = self.fetch_once(filters, after, bytes_max).await;
+            let fetched = self.fetch_once(&filters, after, bytes_max).await;
             if self.group.installs() == installs {
                 return fetched;
             }
@@ -165,7 +170,7 @@ impl PartitionIndex {
 
     async fn fetch_once(
         &self,
-        filters: &[TopicFilter],
+        filters: &Matcher<'_>,
         after: Position,
         bytes_max: usize,
     ) -> io::Result<Fetched> {
@@ -174,7 +179,9 @@ impl PartitionIndex {
         loop {
             let find = |followed: &Followed| {
                 is_whole &= followed.index.is_whole_above(from);
-                let search = followed.index.search(filters, from, bytes_max, PLACES);
+                let search = followed
+                    .index
+                    .search(filters, from, bytes_max, PLACES.get());
                 let lost = followed.index.lost(filters, after);
                 let about = (search.found.len(), search.upto, lost, followed.end());
                 (search.found, about)
@@ -296,26 +303,6 @@ impl PartitionIndex {
     /// Messages up to here were published by then, milliseconds since 1970.
     pub fn published_by(&self, ms: u64) -> Position {
         self.followed.lock().index.published_by(ms)
-    }
-
-    /// Bytes of the kept messages that a filter matches; without one, of all.
-    pub async fn kept_bytes_of(&self, filter: Option<&TopicFilter>) -> io::Result<u64> {
-        self.follow(self.group.applied()).await?;
-        Ok(self.followed.lock().index.kept_bytes_of(filter))
-    }
-
-    /// The oldest kept messages that a filter matches, of those up to a place: at most as many as said.
-    pub async fn oldest_kept_of(
-        &self,
-        filter: Option<&TopicFilter>,
-        upto: Position,
-        count_max: usize,
-        topics_max: usize,
-    ) -> io::Result<Waiting> {
-        self.follow(self.group.applied()).await?;
-        let followed = self.followed.lock();
-        let index = &followed.index;
-        Ok(index.oldest_kept_of(filter, upto, count_max, topics_max))
     }
 
     /// How big it is, as far as it is built.

@@ -8,6 +8,7 @@
 //! holds no lock and does no I/O; what a caller shares between threads, the caller guards.
 
 mod affinity;
+mod candidates;
 mod error;
 mod filter_map;
 mod index;
@@ -21,6 +22,7 @@ mod slots;
 mod subscribers;
 
 pub use affinity::Affinity;
+pub use candidates::candidates;
 pub use error::Error;
 pub use filter_map::{FilterId, FilterMap, Limits};
 pub use index::Index;

@@ -20,6 +20,8 @@ use tonic::Status;
 
 /// Maximum number of messages in a page.
 const PAGE_MESSAGES: Size<usize> = Size::new(256, "retained page", 1);
+/// The topics that one hold of the partition's lock examines.
+const EXAMINED_MAX: Size<usize> = Size::new(4096, "retained page", 2);
 /// A page also ends with the message that reaches this size.
 const PAGE_BYTES: usize = 1 << 20;
 /// How long the local replica gets to apply the index before the leader is asked.
@@ -182,12 +184,35 @@ async fn read(
     within: Duration,
 ) -> Option<Page> {
     let group = applied(groups, partition, at_least, within).await?;
-    let found = group.with_state(|state: &PartitionState| {
-        state
-            .retained()
-            .matching(filter, after, PAGE_MESSAGES.get())
-    });
-    Some(Page::cut(found))
+    let mut found = Vec::new();
+    let mut after = after.cloned();
+    loop {
+        after = group.with_state(|state| scan(state, filter, after.as_ref(), &mut found));
+        if after.is_none() {
+            return Some(Page::cut(found));
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Adds the next matching messages to a page. Returns the topic after which to continue, or `None`
+/// if the page is full or no topic is left.
+fn scan(
+    state: &PartitionState,
+    filter: &TopicFilter,
+    after: Option<&TopicName>,
+    found: &mut Vec<Retained>,
+) -> Option<TopicName> {
+    for (examined, (topic, message)) in (1..).zip(state.retained().scan(filter, after)) {
+        found.extend(message);
+        if found.len() == PAGE_MESSAGES.get() {
+            break;
+        }
+        if examined == EXAMINED_MAX.get() {
+            return Some(topic.clone());
+        }
+    }
+    None
 }
 
 /// A page before expired messages are filtered out, so that its end depends only on the replicated state.

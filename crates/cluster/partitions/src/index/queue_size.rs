@@ -6,7 +6,7 @@ use std::io;
 
 use magpie_state::Position;
 
-use super::topic_index::{SubscribedTopics, WaitingFor};
+use super::topic_index::WaitingFor;
 use super::{PLACES, PartitionIndex};
 
 /// The number of histogram buckets in each pass of the search for a cut.
@@ -97,16 +97,16 @@ impl PartitionIndex {
         mut show: impl FnMut(Position, u32),
     ) -> io::Result<()> {
         self.follow(self.group.applied()).await?;
-        let mut wanted = SubscribedTopics::default();
+        let filters = of.matcher();
         // The lower bound is exclusive, and the first position of an entry must be included.
         let mut from = Some(Position(after.0.saturating_sub(1)));
         while let Some(after) = from {
             from = self.followed.lock().index.show_waiting(
                 of,
-                &mut wanted,
+                &filters,
                 after,
                 upto,
-                PLACES,
+                PLACES.get(),
                 &mut show,
             );
             tokio::task::yield_now().await;

@@ -1,8 +1,6 @@
 //! Measures and selects kept messages by topic and range, for the partition's size limits.
 
-use std::io;
-
-use magpie_codec::{TopicFilter, TopicName};
+use magpie_codec::TopicName;
 use magpie_state::Position;
 
 use super::{PLACES, PartitionIndex};
@@ -19,21 +17,6 @@ pub struct Span {
 }
 
 impl PartitionIndex {
-    /// The topics with kept messages that match `filter`, in no order. Of more than `count_max`, it
-    /// returns those with the most bytes.
-    pub async fn heaviest_topics(
-        &self,
-        filter: Option<&TopicFilter>,
-        count_max: usize,
-    ) -> io::Result<Vec<TopicName>> {
-        self.follow(self.group.applied()).await?;
-        Ok(self
-            .followed
-            .lock()
-            .index
-            .heaviest_topics(filter, count_max))
-    }
-
     /// The bytes of a span's messages.
     pub async fn weigh_span(&self, span: &Span) -> u64 {
         let whole = self.followed.lock().index.bytes_if_whole(span);
@@ -60,7 +43,7 @@ impl PartitionIndex {
             {
                 let followed = self.followed.lock();
                 let mut messages = followed.index.kept_in(spans, after);
-                for _ in 0..PLACES {
+                for _ in 0..PLACES.get() {
                     let Some(message) = messages.next().filter(|_| total < bytes) else {
                         return total;
                     };

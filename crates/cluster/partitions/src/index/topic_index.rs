@@ -3,24 +3,28 @@
 mod chains;
 mod queue_size;
 mod rules;
+mod selected;
 mod times;
 
 use std::collections::VecDeque;
 
-use magpie_codec::{TopicFilter, TopicName};
+use magpie_codec::TopicName;
 use magpie_failpoint::Size;
 use magpie_state::Position;
 
 use super::admission::{Amounts, MESSAGE_BYTES};
 use super::columns::{Columns, Mark, Placed};
+use super::matcher::Matcher;
 use super::topics::{Age, Publisher, Topics};
 
 pub use chains::KeptTopics;
-pub(super) use queue_size::SubscribedTopics;
 pub use queue_size::WaitingFor;
+pub(super) use rules::KeptTopic;
+use selected::Selected;
 
-/// Topics that a search looks at before it rather goes through the messages.
-const TOPICS_LOOKED_AT: usize = 4096;
+/// The topics that one hold of the lock examines. A search that needs more scans the messages instead.
+const TOPICS_EXAMINED_MAX: Size<usize> =
+    Size::new(if cfg!(test) { 4 } else { 4096 }, "queue page", 2);
 /// One in this many messages of a topic is marked, which bounds the walk to any position in its chain.
 const MARK_EVERY: u32 = if cfg!(test) { 3 } else { 64 };
 /// Records of so many different entries at most are found at once: each entry is read.
@@ -250,12 +254,12 @@ impl TopicIndex {
     }
 
     /// How many messages above `after` that any of the filters matches a limit removed, as far as is known.
-    pub(super) fn lost(&self, filters: &[TopicFilter], after: Position) -> u64 {
+    pub(super) fn lost(&self, filters: &Matcher<'_>, after: Position) -> u64 {
         let from = self
             .lost
             .partition_point(|(position, _)| *position <= after);
         let lost = self.lost.range(from..);
-        lost.filter(|(_, topic)| filters.iter().any(|filter| filter.matches(topic)))
+        lost.filter(|(_, topic)| filters.since(topic).is_some())
             .count() as u64
     }
 
@@ -263,13 +267,13 @@ impl TopicIndex {
     /// looked at. Goes past `places_max` messages at most.
     pub(super) fn search(
         &self,
-        filters: &[TopicFilter],
+        filters: &Matcher<'_>,
         after: Position,
         bytes_max: usize,
         places_max: u32,
     ) -> Search {
         let mut taken = Taken::new(bytes_max, places_max);
-        let matching = self.topics.matching(filters, TOPICS_LOOKED_AT);
+        let mut selected = Selected::new(&self.topics, filters);
         for age in [Age::Kept, Age::Young] {
             let columns = self.columns(age);
             let from = columns.above(after);
@@ -277,21 +281,16 @@ impl TopicIndex {
             if left == 0 {
                 continue;
             }
-            let went = match matching.as_deref() {
-                Some(topics) if self.are_chains_shorter(topics.iter().copied(), age, left) => {
-                    let chains = topics.iter().map(|topic| (*topic, Position(u64::MAX)));
+            let went = match selected.listed() {
+                Some(topics) if self.are_chains_shorter(topics, age, left) => {
+                    let chains = topics.iter().map(|(topic, _)| (*topic, Position(u64::MAX)));
                     match self.merged(age, chains, after).all(|it| taken.take(it)) {
                         true => Went::Through,
                         false => Went::Full,
                     }
                 }
-                Some([topic]) => go_through(columns, from, |of| of == *topic, &mut taken),
-                Some(topics) => {
-                    let mut is_wanted = vec![false; self.topics.end()];
-                    topics.iter().for_each(|of| is_wanted[*of as usize] = true);
-                    go_through(columns, from, |of| is_wanted[of as usize], &mut taken)
-                }
-                None => self.match_each(filters, columns, from, &mut taken),
+                Some(&[(topic, _)]) => go_through(columns, from, |of| of == topic, &mut taken),
+                _ => go_through(columns, from, |of| selected.since(of).is_some(), &mut taken),
             };
             match went {
                 Went::Through => {}
@@ -406,24 +405,6 @@ impl TopicIndex {
                 pushed_bytes,
             });
         }
-    }
-
-    /// Goes through the messages, and matches each topic when it is met first.
-    fn match_each(
-        &self,
-        filters: &[TopicFilter],
-        columns: &Columns,
-        from: u32,
-        taken: &mut Taken,
-    ) -> Went {
-        let mut known: Vec<Option<bool>> = vec![None; self.topics.end()];
-        let is_wanted = |topic: u32| {
-            *known[topic as usize].get_or_insert_with(|| {
-                let name = self.topics.name(topic);
-                name.is_some_and(|name| filters.iter().any(|filter| filter.matches(name)))
-            })
-        };
-        go_through(columns, from, is_wanted, taken)
     }
 
     fn range(

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use magpie_codec::{TopicFilter, TopicName};
+use magpie_state::Position;
 
 use super::admission::{Amounts, MESSAGE_BYTES, TOPIC_BYTES};
+use super::matcher::Matcher;
 
 /// The hash of a [`Sender`](magpie_state::partition::Sender).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -19,8 +21,6 @@ pub(super) struct Topics {
     name_bytes: usize,
     topics: Vec<Topic>,
     free: Vec<u32>,
-    /// Changes whenever a number gets another meaning.
-    generation: u64,
 }
 
 /// A topic's messages among the kept ones, and among the young ones.
@@ -65,11 +65,6 @@ impl Topics {
         self.by_name.len()
     }
 
-    /// Changes whenever a number gets another meaning.
-    pub(super) const fn generation(&self) -> u64 {
-        self.generation
-    }
-
     /// Numbers are below this.
     pub(super) fn end(&self) -> usize {
         self.topics.len()
@@ -97,7 +92,6 @@ impl Topics {
         if let Some(number) = self.by_name.get(name) {
             return *number;
         }
-        self.generation += 1;
         // Names are slices of log entries.
         let name = name.compact();
         let topic = Topic {
@@ -158,42 +152,34 @@ impl Topics {
         }
     }
 
-    /// The topics that any of the filters matches, ascending; `None` when more than `looked_at_max` would have to be looked at.
+    /// The topics after `after` that `filter` may match, in the order of their names.
+    pub(super) fn candidates<'a>(
+        &'a self,
+        filter: &'a TopicFilter,
+        after: Option<&'a TopicName>,
+    ) -> impl Iterator<Item = (&'a TopicName, u32)> {
+        magpie_router::candidates(&self.by_name, filter, after).map(|(name, it)| (name, *it))
+    }
+
+    /// The topics that match, each with the lowest position of its filters, ascending. Returns `None`
+    /// if that takes more than one topic for each filter, and `examined_max` further ones.
     pub(super) fn matching(
         &self,
-        filters: &[TopicFilter],
-        looked_at_max: usize,
-    ) -> Option<Vec<u32>> {
-        let (mut found, mut looked_at) = (Vec::new(), 0);
-        for filter in filters {
-            looked_at += 1;
-            if looked_at > looked_at_max {
-                return None;
-            }
-            if filter.is_exact() {
-                found.extend(self.by_name.get(filter.filter()).copied());
-                continue;
-            }
-            let (prefix, parent) = literal_beginning(filter.filter());
-            let parent = parent.and_then(|parent| self.by_name.get_key_value(parent));
-            let parent = parent.filter(|(name, _)| filter.matches(name));
-            found.extend(parent.map(|(_, number)| *number));
-            let from = (Bound::Included(prefix), Bound::Unbounded);
-            for (name, number) in self.by_name.range::<str, _>(from) {
-                if !name.as_str().starts_with(prefix) {
-                    break;
-                }
-                looked_at += 1;
-                if looked_at > looked_at_max {
-                    return None;
-                }
+        filters: &Matcher<'_>,
+        examined_max: usize,
+    ) -> Option<Vec<(u32, Position)>> {
+        let mut found = Vec::new();
+        let mut left = examined_max + filters.filters().len();
+        for &(filter, since) in filters.filters() {
+            for (name, number) in self.candidates(filter, None) {
+                left = left.checked_sub(1)?;
                 if filter.matches(name) {
-                    found.push(*number);
+                    found.push((number, since));
                 }
             }
         }
         found.sort_unstable();
-        found.dedup();
+        found.dedup_by_key(|(number, _)| *number);
         Some(found)
     }
 
@@ -233,12 +219,4 @@ impl Topics {
         let fixed = size_of::<Topic>() + size_of::<(TopicName, u32)>() * 3 / 2 + 64;
         self.topics.len() * fixed + self.name_bytes
     }
-}
-
-/// What every topic that the filter matches begins with, except for one: `sport/#` matches `sport`, too.
-fn literal_beginning(filter: &str) -> (&str, Option<&str>) {
-    let end = filter.find(['+', '#']).unwrap_or(filter.len());
-    let prefix = &filter[..end];
-    let parent = filter[end..].starts_with('#').then_some(prefix);
-    (prefix, parent.and_then(|prefix| prefix.strip_suffix('/')))
 }

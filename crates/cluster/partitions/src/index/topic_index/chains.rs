@@ -89,11 +89,13 @@ impl TopicIndex {
     /// Whether these topics' chains are quicker to follow than `places` messages are to scan.
     pub(super) fn are_chains_shorter(
         &self,
-        topics: impl Iterator<Item = u32>,
+        topics: &[(u32, Position)],
         age: Age,
         places: u32,
     ) -> bool {
-        let counts = topics.map(|topic| u64::from(self.topics.chain(topic, age).count));
+        let counts = topics
+            .iter()
+            .map(|it| u64::from(self.topics.chain(it.0, age).count));
         counts.sum::<u64>() * CHAIN_COST < u64::from(places)
     }
 

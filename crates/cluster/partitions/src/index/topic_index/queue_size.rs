@@ -3,7 +3,7 @@
 use magpie_codec::TopicFilter;
 use magpie_state::Position;
 
-use super::{Age, Placed, TopicIndex};
+use super::{Age, Matcher, Placed, Selected, TopicIndex};
 
 /// Selects the messages of a partition that are queued for a session.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -16,41 +16,24 @@ pub struct WaitingFor {
     pub done: Vec<Position>,
 }
 
-/// A cache of the matching topics, each with the position above which its messages are queued. Rebuilt when the topic numbers change.
-#[derive(Debug, Default)]
-pub(in crate::index) struct SubscribedTopics {
-    generation: Option<u64>,
-    since: Since,
+impl WaitingFor {
+    pub(in crate::index) fn matcher(&self) -> Matcher<'_> {
+        Matcher::new(self.filters.iter().map(|(filter, since)| (filter, *since)))
+    }
 }
-
-type Since = hashbrown::HashMap<u32, Position, foldhash::fast::FixedState>;
 
 impl TopicIndex {
     /// An upper bound on the bytes of a session's queue, which costs little for each of its topics.
     pub(in crate::index) fn weigh_topics(&self, of: &WaitingFor) -> u64 {
-        let Some(topics) = self.subscribed(of, super::TOPICS_LOOKED_AT) else {
+        let filters = of.matcher();
+        let selected = Selected::new(&self.topics, &filters);
+        let Some(topics) = selected.listed() else {
             return self.kept_bytes + self.young_bytes;
         };
-        let bytes = topics.into_iter().flat_map(|(topic, since)| {
+        let bytes = topics.iter().flat_map(|&(topic, since)| {
             [Age::Kept, Age::Young].map(|age| self.bytes_above(topic, age, since.max(of.floor)))
         });
         bytes.sum()
-    }
-
-    /// The session's topics, each with the position above which its messages are queued. Returns `None` if more than `topics_max`
-    /// topics would have to be looked at for one filter.
-    fn subscribed(&self, of: &WaitingFor, topics_max: usize) -> Option<Since> {
-        let mut subscribed = Since::default();
-        for (filter, since) in &of.filters {
-            for topic in self
-                .topics
-                .matching(std::slice::from_ref(filter), topics_max)?
-            {
-                let known = subscribed.entry(topic).or_insert(*since);
-                *known = (*since).min(*known);
-            }
-        }
-        Some(subscribed)
     }
 
     /// Calls `show` for each queued message above `after` and up to `upto`, in order, scanning at most `places_max` messages. Returns the
@@ -58,13 +41,13 @@ impl TopicIndex {
     pub(in crate::index) fn show_waiting(
         &self,
         of: &WaitingFor,
-        wanted: &mut SubscribedTopics,
+        filters: &Matcher<'_>,
         after: Position,
         upto: Position,
         places_max: u32,
         mut show: impl FnMut(Position, u32),
     ) -> Option<Position> {
-        wanted.follow(self, of);
+        let mut selected = Selected::new(&self.topics, filters);
         let mut places = places_max.max(1);
         for age in [Age::Kept, Age::Young] {
             let columns = self.columns(age);
@@ -74,20 +57,19 @@ impl TopicIndex {
             if left == 0 || left > columns.len() {
                 continue;
             }
-            let mut offer = |message: Placed| {
-                if wanted
-                    .since
-                    .get(&message.topic)
-                    .is_some_and(|since| *since < message.position)
+            let mut offer = |message: Placed, since: Option<Position>| {
+                if since.is_some_and(|since| since < message.position)
                     && of.done.binary_search(&message.position).is_err()
                 {
                     show(message.position, message.bytes);
                 }
             };
-            if self.are_chains_shorter(wanted.since.keys().copied(), age, left) {
-                let chains = wanted.since.keys().map(|topic| (*topic, upto));
-                for message in self.merged(age, chains, after.max(of.floor)) {
-                    offer(message);
+            if let Some(topics) = selected.listed()
+                && self.are_chains_shorter(topics, age, left)
+            {
+                let chains = Vec::from_iter(topics.iter().map(|(topic, _)| (*topic, upto)));
+                for message in self.merged(age, chains.into_iter(), after.max(of.floor)) {
+                    offer(message, selected.since(message.topic));
                     places -= 1;
                     if places == 0 {
                         return Some(message.position);
@@ -96,31 +78,18 @@ impl TopicIndex {
                 continue;
             }
             let to = from.wrapping_add(left.min(places));
-            let is_wanted = |topic| wanted.since.contains_key(&topic);
-            while let Some(number) = columns.find(from, to, is_wanted) {
-                columns.message(number).into_iter().for_each(&mut offer);
+            while let Some(number) = columns.find(from, to, |it| selected.since(it).is_some()) {
+                if let Some(message) = columns.message(number) {
+                    offer(message, selected.since(message.topic));
+                }
                 from = number.wrapping_add(1);
             }
             places -= left.min(places);
-            if to != end {
-                return Some(columns.position(to.wrapping_sub(1)));
-            }
-            if places == 0 {
+            if to != end || places == 0 {
                 return Some(columns.position(to.wrapping_sub(1)));
             }
         }
         None
-    }
-}
-
-impl SubscribedTopics {
-    fn follow(&mut self, index: &TopicIndex, of: &WaitingFor) {
-        let generation = index.topics.generation();
-        if self.generation == Some(generation) {
-            return;
-        }
-        self.generation = Some(generation);
-        self.since = index.subscribed(of, usize::MAX).unwrap_or_default();
     }
 }
 
@@ -171,11 +140,10 @@ mod tests {
             .collect();
         for places in [1, 7, 1000] {
             let (mut shown, mut from) = (Vec::new(), Some(Position::START));
-            let mut wanted = SubscribedTopics::default();
             while let Some(after) = from {
                 from = index.show_waiting(
                     &of,
-                    &mut wanted,
+                    &of.matcher(),
                     after,
                     Position(u64::MAX),
                     places,

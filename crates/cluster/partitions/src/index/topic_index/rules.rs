@@ -1,11 +1,17 @@
 //! What limits by time and bytes are about: the oldest kept messages of some topics.
 
-use std::cmp::Reverse;
-
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_state::Position;
 
-use super::{Age, LOST_MAX, TopicIndex, Waiting};
+use super::{Age, LOST_MAX, TOPICS_EXAMINED_MAX, TopicIndex};
+
+/// A topic that has kept messages.
+pub(in crate::index) struct KeptTopic<'a> {
+    pub(in crate::index) name: &'a TopicName,
+    /// The length of their records.
+    pub(in crate::index) bytes: u64,
+    pub(in crate::index) oldest: Position,
+}
 
 impl TopicIndex {
     /// A message at this place, or close to it, was published then; in order.
@@ -18,69 +24,37 @@ impl TopicIndex {
         self.times.published_by(ms)
     }
 
-    /// Bytes of the kept messages that a filter matches; without one, of all.
-    pub(in crate::index) fn kept_bytes_of(&self, filter: Option<&TopicFilter>) -> u64 {
-        let Some(filter) = filter else {
-            return self.kept_bytes;
+    /// Returns false only if no kept message is at or below `upto`.
+    pub(in crate::index) fn has_kept_up_to(&self, upto: Position) -> bool {
+        self.kept.len() > 0 && self.kept.position(self.kept.first()) <= upto
+    }
+
+    /// Visits some of the matching topics after `after`, in the order of their names. Returns the
+    /// topic after which to continue, or `None` at the end.
+    pub(in crate::index) fn visit_kept(
+        &self,
+        filter: Option<&TopicFilter>,
+        after: Option<&TopicName>,
+        mut visit: impl FnMut(KeptTopic<'_>),
+    ) -> Option<TopicName> {
+        let candidates: &mut dyn Iterator<Item = _> = match filter {
+            Some(filter) => &mut self.topics.candidates(filter, after),
+            None => &mut self.topics.after(after),
         };
-        let topics = self
-            .topics
-            .matching(std::slice::from_ref(filter), usize::MAX);
-        let topics = topics.unwrap_or_default().into_iter();
-        topics
-            .map(|topic| self.topics.chain(topic, Age::Kept).bytes)
-            .sum()
-    }
-
-    /// The `count_max` matching topics with the most kept bytes, in no order.
-    pub(in crate::index) fn heaviest_topics(
-        &self,
-        filter: Option<&TopicFilter>,
-        count_max: usize,
-    ) -> Vec<TopicName> {
-        let bytes = |topic: &u32| self.topics.chain(*topic, Age::Kept).bytes;
-        let mut topics = self.topics_of(filter);
-        topics.retain(|it| bytes(it) > 0);
-        if topics.len() > count_max {
-            topics.select_nth_unstable_by_key(count_max, |it| Reverse(bytes(it)));
-            topics.truncate(count_max);
-        }
-        let names = topics.into_iter().filter_map(|it| self.topics.name(it));
-        names.cloned().collect()
-    }
-
-    fn topics_of(&self, filter: Option<&TopicFilter>) -> Vec<u32> {
-        match filter.map(std::slice::from_ref) {
-            Some(filter) => self.topics.matching(filter, usize::MAX).unwrap_or_default(),
-            None => (0..self.topics.end() as u32).collect(),
-        }
-    }
-
-    /// The oldest kept messages up to `upto` that a filter matches.
-    pub(in crate::index) fn oldest_kept_of(
-        &self,
-        filter: Option<&TopicFilter>,
-        upto: Position,
-        count_max: usize,
-        topics_max: usize,
-    ) -> Waiting {
-        if self.kept.len() == 0 || self.kept.position(self.kept.first()) > upto {
-            return Waiting::default();
-        }
-        let topics = self.topics_of(filter);
-        let oldest = |topic| {
+        for (examined, (name, topic)) in (1..).zip(candidates) {
             let chain = self.topics.chain(topic, Age::Kept);
-            let position = (chain.bytes > 0).then(|| self.kept.position(chain.first))?;
-            (position <= upto).then_some((position, topic))
-        };
-        let mut topics: Vec<_> = topics.into_iter().filter_map(oldest).collect();
-        topics.sort_unstable();
-        let chains = topics
-            .into_iter()
-            .take(topics_max)
-            .map(|(_, it)| (it, upto));
-        let messages = self.merged(Age::Kept, chains, Position::START);
-        self.waiting(messages.take(count_max))
+            if chain.bytes > 0 && filter.is_none_or(|it| it.matches(name)) {
+                visit(KeptTopic {
+                    name,
+                    bytes: chain.bytes,
+                    oldest: self.kept.position(chain.first),
+                });
+            }
+            if examined == TOPICS_EXAMINED_MAX.get() {
+                return Some(name.clone());
+            }
+        }
+        None
     }
 
     /// A limit: these kept messages go (ascending).

@@ -2,11 +2,13 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+use std::collections::BTreeMap;
+
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_state::Position;
 use proptest::prelude::*;
 
-use super::{Found, SubscribedTopics, TopicIndex, WaitingFor};
+use super::{Found, Matcher, TopicIndex, WaitingFor};
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -122,18 +124,20 @@ fn check(steps: Vec<Step>, start: u32) {
                     }
                     expected.push(*found);
                 }
-                let search = index.search(&filters, after, bytes_max, u32::MAX);
+                let search = index.search(&Matcher::of(&filters), after, bytes_max, u32::MAX);
                 assert_eq!(search.upto.is_some(), is_cut);
                 assert_eq!(search.found, expected);
                 let mut in_steps = Vec::new();
                 let mut from = Some(after);
                 while let Some(after) = from {
-                    let step = index.search(&filters, after, bytes_max, 5);
+                    let step = index.search(&Matcher::of(&filters), after, bytes_max, 5);
                     assert!(step.upto.is_none_or(|upto| upto > after));
                     in_steps.extend(step.found);
                     from = step.upto;
                 }
-                let all = index.search(&filters, after, usize::MAX, u32::MAX).found;
+                let all = index
+                    .search(&Matcher::of(&filters), after, usize::MAX, u32::MAX)
+                    .found;
                 assert_eq!(in_steps, all);
                 check_queue(&index, &all, &filters, after);
                 check_kept(&index, &naive, &filters[0], after);
@@ -169,9 +173,9 @@ fn check_queue(index: &TopicIndex, queue: &[Found], filters: &[TopicFilter], flo
         floor,
         done: Vec::new(),
     };
-    let (mut shown, mut from, mut wanted) = (Vec::new(), Some(floor), SubscribedTopics::default());
+    let (mut shown, mut from) = (Vec::new(), Some(floor));
     while let Some(after) = from {
-        from = index.show_waiting(&of, &mut wanted, after, Position(u64::MAX), 2, |at, _| {
+        from = index.show_waiting(&of, &of.matcher(), after, Position(u64::MAX), 2, |at, _| {
             shown.push(at)
         });
     }
@@ -193,8 +197,19 @@ fn check_kept(
         .clone()
         .filter(|(it, topic)| it.position <= upto && filter.matches(topic));
     let old = Vec::from_iter(old.map(|(it, _)| it.position));
-    let found = index.oldest_kept_of(Some(filter), upto, 5, 100).messages;
-    assert!(found.iter().map(|it| &it.position).eq(old.iter().take(5)));
+    let mut expected = BTreeMap::new();
+    for (it, topic) in kept.clone().filter(|(_, topic)| filter.matches(topic)) {
+        expected.entry(topic.clone()).or_insert((it.position, 0)).1 += u64::from(it.bytes);
+    }
+    let (mut visited, mut next) = (Vec::new(), None);
+    while {
+        next = index.visit_kept(Some(filter), next.as_ref(), |it| {
+            visited.push((it.name.clone(), (it.oldest, it.bytes)));
+        });
+        next.is_some()
+    } {}
+    assert_eq!(visited, Vec::from_iter(expected));
+    assert!(old.is_empty() || index.has_kept_up_to(upto));
 
     let (mut topics, mut next) = (Vec::new(), None);
     while {
@@ -254,7 +269,12 @@ fn many_kept_messages_are_swept_out() {
     assert_eq!(index.kept.gone(), 0, "swept");
     let filter = [TopicFilter::from_static("#")];
     let found: Vec<Position> = index
-        .search(&filter, Position::default(), usize::MAX, u32::MAX)
+        .search(
+            &Matcher::of(&filter),
+            Position::default(),
+            usize::MAX,
+            u32::MAX,
+        )
         .found
         .iter()
         .map(|found| found.position)
@@ -308,21 +328,36 @@ fn memory_and_speed() {
         let start = Instant::now();
         let filter = [TopicFilter::from_static("chat/user/77/inbox")];
         let found = index
-            .search(&filter, Position::default(), usize::MAX, u32::MAX)
+            .search(
+                &Matcher::of(&filter),
+                Position::default(),
+                usize::MAX,
+                u32::MAX,
+            )
             .found
             .len();
         let exact = start.elapsed();
         let start = Instant::now();
         let filter = [TopicFilter::from_static("chat/user/77/#")];
         let by_prefix = index
-            .search(&filter, Position::at(5000, 0), 1 << 20, u32::MAX)
+            .search(
+                &Matcher::of(&filter),
+                Position::at(5000, 0),
+                1 << 20,
+                u32::MAX,
+            )
             .found
             .len();
         let wildcard = start.elapsed();
         let start = Instant::now();
         let filter = [TopicFilter::from_static("chat/+/77/inbox")];
         let by_scan = index
-            .search(&filter, Position::at(0, 0), usize::MAX, u32::MAX)
+            .search(
+                &Matcher::of(&filter),
+                Position::at(0, 0),
+                usize::MAX,
+                u32::MAX,
+            )
             .found
             .len();
         let scan = start.elapsed();

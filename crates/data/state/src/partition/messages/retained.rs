@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{TopicFilter, TopicName};
+use magpie_router::candidates;
 
 use super::retained_order::{Clearings, LastWrite, may_be_outdated_by};
 use crate::partition::limits::holdings::Holdings;
@@ -355,7 +356,16 @@ impl RetainedMessages {
         self.by_topic.len()
     }
 
-    /// Lists up to `limit` retained messages that match `filter`, after the topic `after`, ordered by topic.
+    /// The number of retained messages that have expired by `now_ms`, but are still stored. They are
+    /// few, except while a jump of the clocks is held.
+    #[must_use]
+    pub fn count_expired(&self, now_ms: u64) -> usize {
+        let expiries = self.by_expiry.iter();
+        expiries.take_while(|(at, _)| *at <= now_ms).count()
+    }
+
+    /// Lists up to `limit` retained messages that match `filter`, after the topic `after`, ordered
+    /// by topic. With a wildcard, this may examine every topic: use [`scan`](Self::scan) under a lock.
     #[must_use]
     pub fn matching(
         &self,
@@ -363,22 +373,19 @@ impl RetainedMessages {
         after: Option<&TopicName>,
         limit: usize,
     ) -> Vec<Retained> {
-        let after = after.map(TopicName::as_str);
-        let text = filter.filter();
-        if filter.is_exact() {
-            let found = self.by_topic.get(text).filter(|_| after < Some(text));
-            return found
-                .and_then(Entry::read)
-                .into_iter()
-                .take(limit)
-                .collect();
-        }
-        self.candidates(text, after)
-            // [MQTT-4.7.2-1]: `matches` excludes topics that begin with `$` if the filter begins with a wildcard.
-            .filter(|(topic, _)| filter.matches(topic))
-            .filter_map(|(_, entry)| entry.read())
-            .take(limit)
-            .collect()
+        let found = self.scan(filter, after).filter_map(|(_, it)| it);
+        found.take(limit).collect()
+    }
+
+    /// The topics after `after` that `filter` may match, in order, each with its message if it does.
+    pub fn scan<'a>(
+        &'a self,
+        filter: &'a TopicFilter,
+        after: Option<&'a TopicName>,
+    ) -> impl Iterator<Item = (&'a TopicName, Option<Retained>)> {
+        // [MQTT-4.7.2-1]: `matches` excludes topics that begin with `$` if the filter begins with a wildcard.
+        candidates(&self.by_topic, filter, after)
+            .map(|(topic, entry)| (topic, filter.matches(topic).then(|| entry.read()).flatten()))
     }
 
     /// Returns true only if `filter` matches no retained message. It gives up after a few topics,
@@ -388,35 +395,8 @@ impl RetainedMessages {
         if filter.is_exact() || self.by_topic.is_empty() {
             return !self.by_topic.contains_key(filter.filter());
         }
-        let mut candidates = self.candidates(filter.filter(), None).enumerate();
+        let mut candidates = candidates(&self.by_topic, filter, None).enumerate();
         candidates.all(|(at, (topic, _))| at < TESTED_MAX && !filter.matches(topic))
-    }
-
-    /// The messages that have the levels before a filter's first wildcard, ordered by topic.
-    fn candidates<'a>(
-        &'a self,
-        text: &'a str,
-        after: Option<&'a str>,
-    ) -> impl Iterator<Item = (&'a TopicName, &'a Entry)> {
-        let wildcard = text.find(['+', '#']).unwrap_or(text.len());
-        let prefix = &text[..wildcard];
-        // `sport/#` also matches `sport`, which sorts before all topics that begin with `sport/`.
-        let parent = match &text[wildcard..] {
-            "#" => prefix.strip_suffix('/'),
-            _ => None,
-        };
-        let parent = parent
-            .filter(|parent| after < Some(*parent))
-            .and_then(|parent| self.by_topic.get_key_value(parent));
-        let from = match after {
-            Some(after) if after >= prefix => Bound::Excluded(after),
-            _ => Bound::Included(prefix),
-        };
-        let below = self
-            .by_topic
-            .range::<str, _>((from, Bound::Unbounded))
-            .take_while(move |(topic, _)| topic.as_str().starts_with(prefix));
-        parent.into_iter().chain(below)
     }
 
     /// Scans `limit` retained messages after the topic `after`. Returns the topics of those that `owner` published, and where to continue.

@@ -1,0 +1,37 @@
+//! Finds the topics that a filter may match in an ordered map, by the levels before its first wildcard.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use magpie_codec::{TopicFilter, TopicName};
+
+/// The entries after the topic `after` that `filter` may match, in order. The caller tests each of
+/// them, and so can bound how many it examines.
+pub fn candidates<'a, V>(
+    topics: &'a BTreeMap<TopicName, V>,
+    filter: &'a TopicFilter,
+    after: Option<&'a TopicName>,
+) -> impl Iterator<Item = (&'a TopicName, &'a V)> {
+    let text = filter.filter();
+    let after = after.map(TopicName::as_str);
+    let (prefix, rest) = text.split_at(text.find(['+', '#']).unwrap_or(text.len()));
+    let single = match rest {
+        "" => Some(prefix),
+        // `sport/#` also matches `sport`, which sorts before all topics that begin with `sport/`.
+        "#" => prefix.strip_suffix('/'),
+        _ => None,
+    };
+    let single = single
+        .filter(|it| after < Some(*it))
+        .and_then(|it| topics.get_key_value(it));
+    let from = match after {
+        Some(after) if after >= prefix => Bound::Excluded(after),
+        _ => Bound::Included(prefix),
+    };
+    let below = (!rest.is_empty()).then(|| topics.range::<str, _>((from, Bound::Unbounded)));
+    let below = below
+        .into_iter()
+        .flatten()
+        .take_while(move |(topic, _)| topic.as_str().starts_with(prefix));
+    single.into_iter().chain(below)
+}
