@@ -15,7 +15,7 @@ use crate::certificates;
 use crate::network;
 use crate::os::disk::Disk;
 use crate::os::{Process, lock, meter, threads};
-use crate::plan::{LIVE, PAUSE_MAX, Plan};
+use crate::plan::{DIRECT, LIVE, PAUSE_MAX, Plan};
 use crate::record::PREVIEW_BYTES;
 use crate::story::{count, tell};
 
@@ -86,7 +86,7 @@ impl Machine {
             ("auth.jwt_secret_file", secret),
             ("auth.jwt_superuser_claim", "root".into()),
             ("allow_anonymous", "true".into()),
-            ("direct_filters", LIVE.into()),
+            ("direct_filters", format!("{LIVE},{DIRECT}")),
             ("cluster.push_interval", "1s".into()),
             ("cluster.push_payload_bytes", format!("{PREVIEW_BYTES}B")),
             ("cluster.route_linger", "2s".into()),

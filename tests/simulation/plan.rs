@@ -27,6 +27,8 @@ pub(crate) const CHAT: &str = GROUPS[0].0;
 pub(crate) const STATE: &str = "state/x";
 /// In the direct class.
 pub(crate) const LIVE: &str = "live/x";
+/// In the direct class too, for observers. No wildcard of a device matches it.
+pub(crate) const DIRECT: &str = "$direct";
 pub(crate) const WILLS: &str = "state/wills";
 /// The first level of the topics with which a [`Slowness`] is observed.
 pub(crate) const CANARIES: &str = "canary";

@@ -15,6 +15,7 @@ use super::api::Request;
 use super::slowness::canary::{Canary, SUPERUSER};
 use crate::machine::Machine;
 use crate::os;
+use crate::plan::DIRECT;
 use crate::record::{At, LongStop, Span, Violation, WrongClock};
 use crate::story::count;
 use crate::world::World;
@@ -80,17 +81,21 @@ pub(super) async fn stop_for_long(world: &World, time: Duration) {
 /// A sleep is no jump, and a message that has waited through it for a connected client expires.
 pub(super) async fn sleep_all(world: &World) -> Result<(), Violation> {
     let node = world.any_node();
-    let reader = queue_behind_the_window(node).await;
+    let topics = [SLEEPER, DIRECT];
+    let readers = join_all(topics.map(|topic| queue_behind_the_window(node, topic))).await;
     os::sleep(SLEEP);
-    if let Ok(reader) = reader
-        && let Ok(payload) = second_message(node, reader).await
-    {
-        count("sleep: a waiting message is checked");
-        if payload != "fresh" {
-            return Err(Violation::new(
-                "an expired message is not delivered",
-                payload,
-            ));
+    for (topic, reader) in topics.into_iter().zip(readers) {
+        if let Ok(reader) = reader
+            && let Ok(payload) = second_message(node, topic, reader).await
+        {
+            count("sleep: a waiting message is checked");
+            if payload != "fresh" {
+                let detail = format_args!("{payload} on {topic}");
+                return Err(Violation::new(
+                    "an expired message is not delivered",
+                    detail,
+                ));
+            }
         }
     }
     sleep(NOTICED_WITHIN).await;
@@ -102,24 +107,24 @@ pub(super) async fn sleep_all(world: &World) -> Result<(), Violation> {
 }
 
 /// Returns a client that has not acknowledged one message, so that a short-lived one waits.
-async fn queue_behind_the_window(node: usize) -> anyhow::Result<Canary> {
+async fn queue_behind_the_window(node: usize, topic: &str) -> anyhow::Result<Canary> {
     let claims = json!({"sub": SUPERUSER, "root": true});
-    let mut reader = Canary::open(node, "sleeper", claims, |connect| {
+    let mut reader = Canary::open(node, &format!("reader{topic}"), claims, |connect| {
         connect.properties = Some(Box::new(ConnectProperties {
             receive_maximum: Some(NonZeroU16::MIN),
             ..ConnectProperties::default()
         }));
     })
     .await?;
-    reader.subscribe(SLEEPER).await?;
-    publish(node, "first", 3600).await?;
-    publish(node, "stale", 30).await?;
+    reader.subscribe(topic).await?;
+    publish(node, topic, "first", 3600).await?;
+    publish(node, topic, "stale", 30).await?;
     sleep(Duration::from_secs(1)).await;
     Ok(reader)
 }
 
-async fn second_message(node: usize, mut reader: Canary) -> anyhow::Result<String> {
-    publish(node, "fresh", 3600).await?;
+async fn second_message(node: usize, topic: &str, mut reader: Canary) -> anyhow::Result<String> {
+    publish(node, topic, "fresh", 3600).await?;
     let deadline = Instant::now() + NOTICED_WITHIN;
     reader.receive(deadline).await?;
     let Some(Packet::Publish(second)) = reader.receive(deadline).await? else {
@@ -129,8 +134,8 @@ async fn second_message(node: usize, mut reader: Canary) -> anyhow::Result<Strin
     Ok(String::from_utf8_lossy(&second.payload).into())
 }
 
-async fn publish(node: usize, payload: &str, expiry_s: u32) -> anyhow::Result<()> {
-    let message = json!({"topic": SLEEPER, "payload": payload, "qos": 1, "expiry_s": expiry_s});
+async fn publish(node: usize, topic: &str, payload: &str, expiry_s: u32) -> anyhow::Result<()> {
+    let message = json!({"topic": topic, "payload": payload, "qos": 1, "expiry_s": expiry_s});
     let answer = Request::new("POST", "publish")
         .with(message)
         .ask(node)

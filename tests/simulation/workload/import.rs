@@ -13,7 +13,7 @@ use super::api::{Request, in_path};
 use super::backups::Backups;
 use super::{operator, refill};
 use crate::os::{EPOCH_MS, HOME};
-use crate::plan::{IMPORTED, LIVE};
+use crate::plan::{DIRECT, IMPORTED, LIVE};
 use crate::record::Violation;
 use crate::story::count;
 use crate::world::World;
@@ -33,7 +33,7 @@ pub(crate) async fn begin(world: &World) -> Result<(), Violation> {
         scratch: None,
         settings: Settings {
             partitions: world.partitions.get() as u16,
-            direct_filters: vec![LIVE.into()],
+            direct_filters: vec![LIVE.into(), DIRECT.into()],
             ..Settings::default()
         },
     };

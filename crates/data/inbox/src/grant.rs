@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use magpie_codec::{Message, QoS};
-use magpie_session::{Delivery, SubscriptionState};
+use magpie_session::{Delivery, PublishTime, SubscriptionState};
 use magpie_state::{LogMessage, StoredSubscription};
 use smallvec::SmallVec;
 
@@ -57,6 +57,7 @@ impl Grant {
             overlapping: self.overlapping,
             token: origin.into(),
             expires_at: now.expiry_of(&item.message, item.published_ms),
+            published: PublishTime::from_ms(item.published_ms),
         }
     }
 }

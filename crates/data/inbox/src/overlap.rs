@@ -38,6 +38,7 @@ pub(crate) fn split(delivery: &Delivery) -> Vec<Delivery> {
             overlapping: None,
             token,
             expires_at: delivery.expires_at,
+            published: delivery.published,
         }
     });
     copies.collect()

@@ -135,6 +135,7 @@ fn outbound(b: &mut Bencher<'_>, qos: QoS, session_expiry_s: u32) {
             assert!(connection.can_accept(qos));
             let delivery = Delivery {
                 overlapping: None,
+                published: Default::default(),
                 message: Arc::clone(&message),
                 qos,
                 retain: false,

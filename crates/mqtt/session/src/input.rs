@@ -92,4 +92,30 @@ pub struct Delivery {
     pub token: Token,
     /// When the message expires, if ever. The PUBLISH carries the seconds that remain when it is sent.
     pub expires_at: Option<Instant>,
+    /// The node corrects `expires_at` by this time when it passes the message in; the session does
+    /// not read it.
+    pub published: PublishTime,
+}
+
+/// The time at which a message was accepted. It has 48 bits, which last for 8,900 years and fit
+/// into the padding of a [`Delivery`].
+#[derive(Debug, Clone, Copy, Default)]
+pub struct PublishTime([u8; 6]);
+
+impl PublishTime {
+    /// Converts Unix milliseconds.
+    #[inline]
+    #[must_use]
+    pub const fn from_ms(ms: u64) -> Self {
+        let [low @ .., _, _] = ms.to_le_bytes();
+        Self(low)
+    }
+
+    /// In Unix milliseconds.
+    #[must_use]
+    pub fn ms(self) -> u64 {
+        let mut bytes = [0; 8];
+        bytes[..6].copy_from_slice(&self.0);
+        u64::from_le_bytes(bytes)
+    }
 }

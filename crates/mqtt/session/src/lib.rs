@@ -36,7 +36,7 @@ pub use connection::footprint::{Footprint, SUBSCRIPTION_BYTES};
 pub use established::{is_in_order, is_queue_pair, queue_group, refuses_queue};
 pub use history::{Barrier, LIVE_TOPIC, chat_topic, history_topic};
 pub use inflight::{Published, copies_bytes};
-pub use input::{Answer, Delivery, Token};
+pub use input::{Answer, Delivery, PublishTime, Token};
 pub use limits::Limits;
 pub use output::{Attach, Credentials, Note, Outcome, Output, Subscription};
 pub use session::{Restored, RestoredStage, Session, Stage, SubscriptionState, Unacknowledged};

@@ -215,6 +215,7 @@ pub(crate) fn delivery(qos: QoS, position: u64) -> Delivery {
         token: token(position),
         expires_at: None,
         overlapping: None,
+        published: Default::default(),
     }
 }
 

@@ -244,6 +244,7 @@ impl Talk {
             retain: how & 128 != 0,
             subscription_ids: SmallVec::from_iter((how & 32 != 0).then_some(u32::from(how))),
             overlapping: None,
+            published: Default::default(),
             token: Token {
                 partition: 0,
                 position: self.deliveries,

@@ -18,6 +18,7 @@ fn direct(qos: QoS, change: impl FnOnce(&mut Message)) -> Delivery {
         token: Origin::Nowhere.into(),
         expires_at: None,
         overlapping: None,
+        published: Default::default(),
     }
 }
 

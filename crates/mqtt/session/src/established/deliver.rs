@@ -83,6 +83,7 @@ impl Established {
             overlapping: _,
             token,
             expires_at,
+            published: _,
         } = delivery;
         let mut header = PublishHeader {
             qos,

@@ -60,12 +60,10 @@ impl Driver {
                 }
                 continue;
             }
-            if delivery.expires_at.is_some()
-                && let Some(stamp) = delivery.message.stamp
-            {
+            if delivery.expires_at.is_some() {
                 // The message may have waited through a sleep of the machine or a jump of the clocks.
                 let time = time.get_or_insert_with(|| clock::now_at(&self.node.cluster.clock, now));
-                delivery.expires_at = time.expiry_of(&delivery.message, stamp.published_ms());
+                delivery.expires_at = time.expiry_of(&delivery.message, delivery.published.ms());
             }
             if !delivery.subscription_ids.is_empty() {
                 if self.splits(&delivery) {

@@ -10,7 +10,7 @@ use magpie_cluster::{Clock, Cluster, ShareTarget};
 use magpie_codec::{Message, QoS, TopicFilter, TopicName};
 use magpie_inbox::{Offered, Origin};
 use magpie_router::{Affinity, CacheLimits, MatchCache};
-use magpie_session::Delivery;
+use magpie_session::{Delivery, PublishTime};
 use magpie_state::{ClientId, PartitionId, Position};
 use smallvec::SmallVec;
 
@@ -59,6 +59,7 @@ pub(crate) struct Published<'a> {
     pub(crate) qos: QoS,
     pub(crate) retain: bool,
     pub(crate) expires_at: Option<Instant>,
+    time: PublishTime,
     /// The time of a QoS 0 message that a replay may replace, in Unix milliseconds; otherwise 0.
     qos0_ms: u64,
     pub(crate) message: &'a Arc<Message>,
@@ -90,6 +91,7 @@ impl<'a> Published<'a> {
             qos,
             retain,
             expires_at: clock::expires_at(clock, message, published_ms),
+            time: PublishTime::from_ms(published_ms),
             qos0_ms: if qos == QoS::AtMostOnce {
                 published_ms
             } else {
@@ -452,6 +454,7 @@ fn delivery(
             None => Origin::direct_token(published.qos0_ms),
         },
         expires_at: published.expires_at,
+        published: published.time,
     })
 }
 

@@ -46,6 +46,7 @@ fn offer(mailbox: &Mailbox, qos: QoS, wakes: &mut Wakes) -> Offered {
         token: Origin::Nowhere.into(),
         expires_at: None,
         overlapping: None,
+        published: Default::default(),
     };
     mailbox.offer(wakes, |queue, compactor| queue.offer(delivery, compactor))
 }

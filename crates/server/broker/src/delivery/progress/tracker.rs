@@ -277,6 +277,7 @@ mod tests {
             token: Origin::Log(PARTITION, Position::at(index, 0)).into(),
             expires_at: None,
             overlapping: None,
+            published: Default::default(),
         };
         handle
             .mailbox
