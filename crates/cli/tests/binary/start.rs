@@ -165,6 +165,27 @@ fn check_config_names_the_changed_defaults_that_apply() {
     assert_eq!(notes(&decided), [false; 4]);
 }
 
+#[test]
+fn check_config_asks_for_the_origins_of_pages_with_client_certificates() {
+    let has_note = |more: &[(&str, &str)]| {
+        let listener = [
+            ("listeners.web.listen", "127.0.0.1:0"),
+            ("listeners.web.transport", "ws"),
+            ("listeners.web.proxy_protocol", "true"),
+        ];
+        let node = Node::new(&[&listener, more].concat());
+        let (code, _, error) = magpie_tests::streams(&mut node.configured("check-config"));
+        assert_eq!(code, 0, "{error}");
+        error.contains("a web page of another host")
+    };
+    let proxy = ("listeners.web.proxy_certificates_from", "127.0.0.1");
+    let name = ("auth.certificate_name", "cn");
+    assert!(!has_note(&[]));
+    assert!(has_note(&[proxy, name]));
+    let origins = ("websocket.origins", "https://app.example");
+    assert!(!has_note(&[proxy, name, origins]));
+}
+
 /// Runs a node that must refuse to start, and returns its output.
 fn refused(mut node: Node) -> String {
     assert_eq!(node.spawn().end(), Some(1));

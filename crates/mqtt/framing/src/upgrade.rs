@@ -21,17 +21,24 @@ const MAGIC: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 pub struct Rules<'a> {
     /// The path of the request, without its query.
     pub path: &'a str,
-    /// The allowed origins, such as `https://example.com`. If empty, all are allowed, subject to `is_loopback`. Only browsers send an origin.
+    /// The allowed origins, such as `https://example.com`. If empty, all are allowed, subject to the next two fields.
     pub origins: &'a [String],
     /// The listener is reachable only from this machine. Any page in a local browser could then act as a local client, so if `origins` is empty, only
     /// pages served from this machine are allowed.
     pub is_loopback: bool,
+    /// The client has presented a certificate. A browser does so for any page, so if `origins` is
+    /// empty, only local pages and those of the requested host are allowed. Many libraries send
+    /// that host as their origin, and TLS keeps a page from reaching the server under another name.
+    pub has_certificate: bool,
 }
 
 impl Rules<'_> {
-    fn admits(&self, origin: &str) -> bool {
+    /// `authority` is the request's `Host` field.
+    fn admits(&self, origin: &str, authority: &str) -> bool {
         if self.origins.is_empty() {
-            return !self.is_loopback || is_local(origin);
+            let is_own = |host: &str| host.eq_ignore_ascii_case(without_port(authority));
+            let may_be_remote = !self.has_certificate || host_of(origin).is_some_and(is_own);
+            return is_local(origin) || (!self.is_loopback && may_be_remote);
         }
         self.origins.iter().any(|it| match it.as_str() {
             LOCAL_ORIGINS => is_local(origin),
@@ -45,16 +52,23 @@ pub const LOCAL_ORIGINS: &str = "local";
 
 /// Whether the origin is this machine: a loopback address or `localhost`.
 fn is_local(origin: &str) -> bool {
-    let Some((_, host)) = origin.split_once("://") else {
-        // An opaque origin (`null`) has no host.
-        return false;
-    };
-    let host = match host.strip_prefix('[') {
+    host_of(origin).is_some_and(|host| {
+        let address = host.parse::<core::net::IpAddr>();
+        host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
+    })
+}
+
+/// An opaque origin (`null`) has no host.
+fn host_of(origin: &str) -> Option<&str> {
+    let (_, authority) = origin.split_once("://")?;
+    Some(without_port(authority))
+}
+
+fn without_port(authority: &str) -> &str {
+    match authority.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or_default(),
-        None => host.split(':').next().unwrap_or_default(),
-    };
-    let address = host.parse::<core::net::IpAddr>();
-    host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
+        None => authority.split(':').next().unwrap_or_default(),
+    }
 }
 
 /// The result of checking a complete request.
@@ -212,7 +226,8 @@ fn path<'a>(request: &httparse::Request<'_, 'a>) -> &'a str {
 }
 
 fn refused_origin<'a>(request: &httparse::Request<'_, 'a>, rules: Rules<'_>) -> Option<&'a str> {
-    values(request.headers, "origin").find(|origin| !rules.admits(origin))
+    let authority = one(request.headers, "host").unwrap_or_default();
+    values(request.headers, "origin").find(|origin| !rules.admits(origin, authority))
 }
 
 /// Builds a client's upgrade request. The key is 16 random bytes.

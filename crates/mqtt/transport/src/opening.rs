@@ -85,34 +85,23 @@ pub async fn proxy_header(socket: &mut TcpStream) -> Result<ProxyHeader, Opening
 /// Runs the TLS handshake and the WebSocket upgrade, as far as the listener uses them. Call it once the client has [`begun`]. `turn` is dropped when
 /// the expensive part is done, before anything waits for the client.
 ///
-/// Pass `admit_forwarded` if `remote` is a [trusted proxy](WebSocketConfig::trusts). It receives the client's address before the upgrade request is
+/// `peer` is what the socket and a PROXY header say about the client; the result completes it.
+///
+/// Pass `admit_forwarded` if its address is a [trusted proxy](WebSocketConfig::trusts). It receives the client's address before the upgrade request is
 /// answered. Its refusal becomes an HTTP response, because a proxy takes a closed connection for a failure of the node.
 ///
 /// # Errors
 /// The reason for the failure. The client has received a TLS alert or an HTTP response where possible.
 pub async fn open(
     socket: TcpStream,
-    remote: SocketAddr,
+    mut peer: Peer,
     kind: Kind,
     config: &WebSocketConfig,
     tls: Option<&Tls>,
     admit_forwarded: Option<impl FnOnce(SocketAddr) -> Result<(), Refusal>>,
     turn: impl Send + 'static,
 ) -> Result<(Stream, Peer), OpeningError> {
-    let Kind {
-        transport,
-        is_loopback,
-        ..
-    } = kind;
-
-    let mut peer = Peer {
-        remote,
-        transport,
-        listener: Some(kind.listener),
-        certificate: None,
-    };
-    let is_websocket = transport.is_websocket();
-    let mut stream = match transport {
+    let mut stream = match kind.transport {
         Transport::Tcp | Transport::Ws => {
             drop(turn);
             Stream::Tcp(socket)
@@ -120,12 +109,13 @@ pub async fn open(
         Transport::Tls | Transport::Wss => {
             // The future is boxed, so that a connection that sends nothing does not hold the memory for a handshake.
             let stream = Box::pin(handshake(tls, socket, turn)).await?;
-            peer.certificate = certificate(&stream).map(Arc::new);
+            peer.certificate = certificate(&stream).map(Arc::new).or(peer.certificate);
             Stream::Tls(Box::new(stream))
         }
     };
-    if is_websocket {
-        let upgrading = upgrade(&mut stream, remote, config, is_loopback, admit_forwarded);
+    if kind.transport.is_websocket() {
+        let rules = config.rules(kind.is_loopback, peer.certificate.is_some());
+        let upgrading = upgrade(&mut stream, peer.remote, config, rules, admit_forwarded);
         peer.remote = Box::pin(upgrading).await?;
         let web_socket = WebSocket::new(stream, FRAME_BYTES_MAX);
         stream = Stream::Ws(Box::new(web_socket));
@@ -173,7 +163,8 @@ pub async fn begun(
             waiting.await.map_err(OpeningError::Tls)
         }
         Transport::Ws => {
-            let rules = config.rules(kind.is_loopback);
+            // Only the request's completeness matters here.
+            let rules = config.rules(kind.is_loopback, false);
             let is_enough = |bytes: &[u8]| {
                 inspect(bytes);
                 Ok(upgrade::answer(bytes, rules).is_some())
@@ -226,10 +217,9 @@ async fn upgrade(
     stream: &mut Stream,
     mut remote: SocketAddr,
     config: &WebSocketConfig,
-    is_loopback: bool,
+    rules: upgrade::Rules<'_>,
     admit_forwarded: Option<impl FnOnce(SocketAddr) -> Result<(), Refusal>>,
 ) -> Result<SocketAddr, OpeningError> {
-    let rules = config.rules(is_loopback);
     let mut request = Vec::with_capacity(REQUEST_BYTES);
     let verdict = loop {
         if let Some(verdict) = upgrade::answer(&request, rules) {

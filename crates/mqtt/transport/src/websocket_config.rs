@@ -19,7 +19,9 @@ magpie_config::settings! {
         #[setting(Local, visibility = Public)]
         pub path: String = "/mqtt".to_owned(),
         /// Origins of the web pages that may connect, as in `["https://app.example.com"]`. The entry `local` allows the pages on `localhost` and
-        /// loopback addresses. An empty list allows all origins, but on a loopback listener only those pages. Clients that send no `Origin` header, as is usual outside browsers, are not checked.
+        /// loopback addresses. An empty list allows all origins, but on a loopback listener only those
+        /// pages. With a client certificate, it allows only those and the pages on the broker's own
+        /// host name. Clients that send no `Origin` header, as is usual outside browsers, are not checked.
         #[serde(deserialize_with = "magpie_config::list")]
         #[setting(Local, visibility = Public)]
         pub origins: Vec<String> = Vec::new(),
@@ -39,11 +41,12 @@ impl WebSocketConfig {
     }
 
     /// The rules for upgrade requests.
-    pub(crate) fn rules(&self, is_loopback: bool) -> Rules<'_> {
+    pub(crate) fn rules(&self, is_loopback: bool, has_certificate: bool) -> Rules<'_> {
         Rules {
             path: &self.path,
             origins: &self.origins,
             is_loopback,
+            has_certificate,
         }
     }
 

@@ -286,11 +286,13 @@ async fn open_mqtt(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
             Err(_) => return None,
         }
     }
-    let (stream, mut peer) = if kind.transport == Transport::Tcp {
-        let peer = Peer {
-            listener: Some(kind.listener),
-            ..Peer::tcp(remote)
-        };
+    let peer = Peer {
+        remote,
+        transport: kind.transport,
+        listener: Some(kind.listener),
+        certificate: proxied_certificate,
+    };
+    let (stream, peer) = if kind.transport == Transport::Tcp {
         (Stream::Tcp(socket), peer)
     } else {
         let mut client = remote;
@@ -300,7 +302,7 @@ async fn open_mqtt(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
             admitted.map_err(UpgradeRefusal::from)
         });
         let tls = listener.tls.as_ref();
-        match magpie_transport::open(socket, remote, kind, websocket, tls, admit, turn).await {
+        match magpie_transport::open(socket, peer, kind, websocket, tls, admit, turn).await {
             Ok(opened) => opened,
             Err(error) => {
                 acceptor.gate.handshake_failed(kind, client, &error);
@@ -308,7 +310,6 @@ async fn open_mqtt(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
             }
         }
     };
-    peer.certificate = peer.certificate.or(proxied_certificate);
     match stream.is_resumed() {
         Some(true) => acceptor.gate.metrics.tls_resumed.increment(1),
         Some(false) => acceptor.gate.metrics.tls_full.increment(1),

@@ -9,8 +9,9 @@ fuzz_target!(|bytes: &[u8]| {
     let origins = ["https://app.example".to_owned()];
     let rules = Rules {
         path: "/mqtt",
-        origins: &origins,
+        origins: &origins[..usize::from(bytes.len() % 3 == 0)],
         is_loopback: bytes.len() % 2 == 0,
+        has_certificate: bytes.len() % 4 < 2,
     };
     match answer(bytes, rules) {
         None => assert!(bytes.len() < HEAD_BYTES_MAX),

@@ -6,6 +6,7 @@ const RULES: Rules<'_> = Rules {
     path: "/mqtt",
     origins: &[],
     is_loopback: false,
+    has_certificate: false,
 };
 
 /// What browsers send, with one line replaced.
@@ -139,6 +140,36 @@ fn pages_of_other_origins_are_refused_and_programs_are_not() {
     check("https://app.example", "http://localhost:3000", Ok(()));
     check("https://app.example", "local", Err(Refusal::Origin));
     check("https://app.example", "null", Err(Refusal::Origin));
+}
+
+#[test]
+fn a_foreign_page_cannot_use_a_client_certificate_unless_it_is_listed() {
+    let check = |origins: &[String], origin, expected| {
+        let rules = Rules {
+            origins,
+            has_certificate: true,
+            ..RULES
+        };
+        let request = request_with("https://app.example", origin);
+        let verdict = answer(request.as_bytes(), rules).unwrap();
+        assert_eq!(verdict.upgraded, expected, "{origin}");
+    };
+    for own in [
+        "https://broker.example",
+        "http://Broker.example:8083",
+        "http://localhost:3000",
+    ] {
+        check(&[], own, Ok(()));
+    }
+    for foreign in [
+        "https://app.example",
+        "https://broker.example.app.example",
+        "null",
+    ] {
+        check(&[], foreign, Err(Refusal::Origin));
+    }
+    let listed = "https://app.example";
+    check(&[listed.to_owned()], listed, Ok(()));
 }
 
 /// Else any page could speak for the browser's machine.

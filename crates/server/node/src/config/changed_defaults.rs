@@ -7,9 +7,12 @@ use super::layers::Merged;
 use super::problem::Problem;
 
 /// The changes that affect this configuration. A missing `auth.jwt_audience` has a warning instead.
-pub(super) fn affecting(merged: &Merged) -> Vec<Problem> {
+pub(super) fn affecting(merged: &Merged, broker: &magpie_broker::Config) -> Vec<Problem> {
     let auth = &merged.settings.auth;
     let allow_anonymous = merged.settings.listener.allow_anonymous;
+    let mut endpoints = broker.endpoints().into_iter();
+    let has_browser_certificates =
+        endpoints.any(|it| it.transport.is_websocket() && it.takes_certificates());
     let changes = [
         (
             "session.mqtt3_over_limit",
@@ -25,6 +28,11 @@ pub(super) fn affecting(merged: &Merged) -> Vec<Problem> {
             "allow_anonymous",
             allow_anonymous.map_or_else(|| auth.has_authenticators(), |it| !it),
             "while clients must log in, a new membership needs an ACL rule, and removing the last rule needs --open",
+        ),
+        (
+            "websocket.origins",
+            has_browser_certificates && broker.websocket.origins.is_empty(),
+            "a web page of another host cannot connect with a client certificate. List the origins of your pages here",
         ),
     ];
     changes

@@ -149,7 +149,7 @@ impl NodeConfig {
                 .map(|time| merged.locate(&format!("cluster.{}", time.key), time.problem))
                 .collect();
             config.http.shared_settings = comparison::shared(&merged, &config);
-            config.changed_defaults = super::changed_defaults::affecting(&merged);
+            config.changed_defaults = super::changed_defaults::affecting(&merged, &config.broker);
             Ok(config)
         } else {
             Err(Problems(problems))

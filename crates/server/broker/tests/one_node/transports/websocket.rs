@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::{SinkExt, StreamExt};
-use magpie_broker::{Config, Transport};
+use magpie_broker::{ClientCertificate, Config, Transport};
 use magpie_codec::{ProtocolVersion, QoS, ReasonCode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::net::TcpStream;
@@ -233,6 +233,43 @@ async fn pages_of_other_origins_are_refused_if_some_are_named() {
         let socket = TcpStream::connect(address).await.unwrap();
         let upgrade = tokio_tungstenite::client_async(request, socket).await;
         assert_eq!(upgrade.is_ok(), is_welcome, "{origin:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_foreign_page_cannot_use_the_certificate_of_its_browser() {
+    let authority = Authority::new();
+    authority.install(&authority.server());
+    let (node, _) = start(|config| {
+        let (certificate, key) = authority.paths();
+        config.listener.wss_listen = Some(([127, 0, 0, 1], 0).into());
+        config.listener.tls_cert = Some(certificate);
+        config.listener.tls_key = Some(key);
+        config.listener.tls_client_ca = Some(authority.file());
+        config.listener.tls_client_cert = ClientCertificate::Optional;
+        // With a proxy, the listener counts as public.
+        config.websocket.trusted_proxies = vec!["192.0.2.1".parse().unwrap()];
+    })
+    .await;
+    let own = authority.client("ann");
+    for (certificate, origin, is_accepted) in [
+        (None, "https://other.example", true),
+        (Some(&own), "https://broker.example:8084", true),
+        (Some(&own), "https://other.example", false),
+    ] {
+        let mut trusting = authority.trusting();
+        trusting.own = certificate;
+        let socket = trusting.connect(node.node.listening().wss.unwrap()).await;
+        let mut request = request("mqtt");
+        let headers = request.headers_mut();
+        headers.insert("Origin", origin.parse().unwrap());
+        let upgrade = tokio_tungstenite::client_async(request, socket.unwrap()).await;
+        let status = match upgrade {
+            Ok((_, response)) => response.status(),
+            Err(Error::Http(response)) => response.status(),
+            Err(error) => panic!("{origin}: {error}"),
+        };
+        assert_eq!(status, if is_accepted { 101 } else { 403 }, "{origin}");
     }
 }
 
