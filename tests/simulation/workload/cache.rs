@@ -17,8 +17,6 @@ pub(super) struct Range {
 /// All that a device stores.
 #[derive(Default)]
 pub(super) struct Cache {
-    /// Whether it has the rules of release 0.5.0, which know no `gap` in a row and no blank edits.
-    pub(super) is_old: bool,
     pub(super) was_reset: bool,
     /// Whether a write of a text has ever been left without an answer.
     pub(super) has_unknown_write: bool,
@@ -53,7 +51,7 @@ impl Cache {
         };
         let before = self.row.replace(row.clone());
         if before.is_none_or(|it| it["joined"] != row["joined"] || it["scope"] != row["scope"])
-            || (row["gap"] == true && !self.is_old)
+            || row["gap"] == true
         {
             self.range = None;
         }
@@ -104,16 +102,11 @@ impl Range {
         }
     }
 
-    /// The messages that are shown in their first version. Only the old rules drop erased edits.
-    pub(super) fn unedited(&self, is_old: bool) -> impl Iterator<Item = &Value> {
-        let edits = if is_old {
-            Vec::from_iter(self.kept())
-        } else {
-            Vec::from_iter(self.messages.values())
-        };
-        self.kept().filter(move |message| {
-            edits
-                .iter()
+    /// The messages that are shown in their first version. An erased edit still counts.
+    pub(super) fn unedited(&self) -> impl Iterator<Item = &Value> {
+        self.kept().filter(|message| {
+            self.messages
+                .values()
                 .all(|it| property(it, "magpie-edits") != message["id"].as_str())
         })
     }

@@ -50,13 +50,8 @@ struct Visit<'a> {
 
 /// Runs until `is_over` is set and it has compared its cache with a fresh read.
 pub(crate) async fn run(world: Rc<World>, user: usize, is_over: Rc<Cell<bool>>) {
-    let (mut cache, mut rng) = (
-        Cache {
-            is_old: user == 1,
-            ..Cache::default()
-        },
-        Rng::with_seed(world.plan.seed ^ (user as u64 + 1) << 40),
-    );
+    let mut cache = Cache::default();
+    let mut rng = Rng::with_seed(world.plan.seed ^ (user as u64 + 1) << 40);
     loop {
         drop(world.cache_pause.write().await);
         let visiting = async {
@@ -360,7 +355,7 @@ impl<'a> Visit<'a> {
         }
         let ranges = range.into_iter().chain([&fresh]);
         let report = CacheReport {
-            unedited: ids(&mut ranges.flat_map(|it| it.unedited(self.cache.is_old))),
+            unedited: ids(&mut ranges.flat_map(Range::unedited)),
             was_reset: self.cache.was_reset,
             user,
             caught_up,
@@ -487,7 +482,7 @@ impl<'a> Visit<'a> {
                 (self.needs_list, self.needs_watch) = (true, true);
                 self.held.get_or_insert_default();
             }
-            ("updated", _) if !self.cache.is_old => self.needs_list = true,
+            ("updated", _) => self.needs_list = true,
             ("stale", _) => (self.members, self.needs_watch) = (None, true),
             ("member_joined", Some(members)) => {
                 members.insert(text(&notice["user"]), member_of(notice));

@@ -12,9 +12,9 @@ use bytes::Bytes;
 use magpie_codec::TopicName;
 use magpie_failpoint::Size;
 use magpie_history::{Error, Found, Selection, Span, View, scan};
-use magpie_state::{LogMessage, PartitionId, Position};
+use magpie_state::Position;
 
-use super::{Archive, archived_of, blocking};
+use super::{Archive, blocking};
 
 /// A step ends after this many bytes of entries.
 const STEP_BYTES: Size<usize> = Size::new(1 << 20, "history page", 300);
@@ -22,7 +22,6 @@ const STEP_BYTES: Size<usize> = Size::new(1 << 20, "history page", 300);
 /// A search through the history of one rule, newest run first. It holds no file between its steps.
 #[derive(Clone)]
 pub struct TraceSearch {
-    partition: PartitionId,
     rule: u64,
     /// By user name: the position of the erasure.
     users: Arc<BTreeMap<Bytes, Position>>,
@@ -37,8 +36,6 @@ pub struct TraceSearch {
 pub struct Traces {
     /// Topics, each with the position of the erasure of a user who has written there.
     pub topics: Vec<(TopicName, Position)>,
-    /// The remains of those users' edits.
-    pub edits: Vec<LogMessage>,
     /// The size of the entries that were read.
     pub bytes: usize,
 }
@@ -46,10 +43,9 @@ pub struct Traces {
 impl TraceSearch {
     /// Begins a search for `users`, each with the position of their erasure.
     #[must_use]
-    pub fn new(partition: PartitionId, rule: u64, users: Arc<BTreeMap<Bytes, Position>>) -> Self {
+    pub fn new(rule: u64, users: Arc<BTreeMap<Bytes, Position>>) -> Self {
         let upto = users.values().max().map_or(0, |it| it.0);
         Self {
-            partition,
             rule,
             users,
             upto,
@@ -115,12 +111,6 @@ impl TraceSearch {
             && let Ok(Ok(topic)) = str::from_utf8(found.topic).map(TopicName::try_from)
         {
             traces.topics.push((topic, *at));
-            let remains = found.entry().map(|it| archived_of(&it));
-            if let Some(edit) = remains.filter(|it| it.edits().is_some()) {
-                traces
-                    .edits
-                    .extend(edit.decode(self.partition, Position(found.position)));
-            }
         }
     }
 }

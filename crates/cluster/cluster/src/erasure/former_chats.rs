@@ -85,7 +85,7 @@ impl<'a> Announcement<'a> {
             .filter(|rule| {
                 rules().any(|it| it.announces_erasures && it.filter.overlaps(&rule.filter))
             })
-            .map(|rule| TraceSearch::new(partition, rule.id, Arc::clone(&names)));
+            .map(|rule| TraceSearch::new(rule.id, Arc::clone(&names)));
         Self {
             eraser,
             partition,
@@ -120,12 +120,6 @@ impl<'a> Announcement<'a> {
         let Self {
             eraser, partition, ..
         } = *self;
-        // Clients of release 0.5.0 drop a moderator's edit at the notice, and show the original.
-        for edit in &traces.edits {
-            if eraser.history.announces_erasures(&edit.message.topic) {
-                eraser.repeat_edit(partition, edit).await?;
-            }
-        }
         let mut topics = BTreeSet::from_iter(traces.topics);
         topics.retain(|it| !self.done.contains(it) && eraser.history.announces_erasures(&it.0));
         let mut notices = Vec::new();

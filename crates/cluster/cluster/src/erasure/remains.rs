@@ -40,11 +40,7 @@ impl Eraser {
 
     /// Repeats a blank edit if it is the current version of its original. A second call therefore
     /// does nothing.
-    pub(super) async fn repeat_edit(
-        &self,
-        partition: PartitionId,
-        edit: &LogMessage,
-    ) -> Result<(), Error> {
+    async fn repeat_edit(&self, partition: PartitionId, edit: &LogMessage) -> Result<(), Error> {
         let Some(original) = edit.message.edits().map(Position) else {
             return Ok(());
         };
