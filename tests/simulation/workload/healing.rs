@@ -6,6 +6,7 @@ pub(crate) mod factor;
 mod layout;
 mod outage;
 mod rules;
+mod scheduled;
 mod victims;
 
 use std::cell::{Cell, RefCell};

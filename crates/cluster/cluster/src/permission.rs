@@ -76,6 +76,11 @@ pub(crate) async fn check(
     Some(verdicts.into_iter().zip(due).map(decide).collect())
 }
 
+/// Whether [`check`] has to read the memberships of the message's user.
+pub(crate) fn needs_memberships(policy: &Policy, permit: Permit, publish: &Publish) -> bool {
+    matches!(verdict(policy, permit, publish), Verdict::ByMembership(_))
+}
+
 fn is_locked_out(policy: &Policy, permit: Permit, publish: &Publish, now_ms: u64) -> bool {
     let user = publish.user().map(Text::as_str);
     let is_deleted = permit == Permit::User && user.and_then(|it| policy.user(it)).is_none();

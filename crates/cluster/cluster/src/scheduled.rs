@@ -9,6 +9,7 @@ mod requests;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use magpie_access::Policy;
 use magpie_chats::memberships::TopicMemberships;
 use magpie_control::{Access, ControlGroup, ControlPlane};
 use magpie_delivery::sessions::Sessions;
@@ -20,7 +21,7 @@ use magpie_partitions::stream::Done;
 use magpie_partitions::{DueTime, Partitions};
 use magpie_state::partition::{PartitionState, Scheduled};
 use magpie_state::{
-    CertificateIds, Condition, PartitionId, Position, Publish, Record, ScheduleRecord,
+    CertificateIds, Condition, PartitionId, Position, Publish, Record, ScheduleRecord, partition_of,
 };
 use magpie_storage::{Log, Space};
 
@@ -31,7 +32,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// The most messages in one batch. It also ends with the message that reaches the size.
 const BATCH_MESSAGES: Size<usize> = Size::new(512, "sink page", 2);
 const BATCH_BYTES: usize = 256 << 10;
-/// During a hold, one look passes at most this many messages that wait for its end.
+/// During a hold or an outage, one look passes at most this many messages that wait for its end.
 const VISITS_MAX: Size<usize> = Size::new(8192, "sink page", 2);
 
 const GAUGES: [&Metric<Gauge, 1>; 2] = [
@@ -94,7 +95,7 @@ impl Scheduler {
                 .until(|state| state.schedule().size().messages > 0)
                 .await;
             let gauges = LeaderGauges::new(partition, &GAUGES);
-            let mut search = Search::default();
+            let mut search = Search::new(self.partitions.count());
             while let Some(size) =
                 Some(group.with_state(|it| it.schedule().size())).filter(|it| it.messages > 0)
             {
@@ -102,7 +103,9 @@ impl Scheduler {
                 magpie_task::tick(LOOK_EVERY).await;
                 let time = self.partitions.clock.due_time();
                 while self.log.space() == Space::Ok {
-                    let due = group.with_state(|state| search.next_batch(state, time));
+                    search.set_unavailable(self.partitions.outages().list());
+                    let policy = Arc::clone(&self.access.policy().borrow());
+                    let due = group.with_state(|state| search.next_batch(state, time, &policy));
                     if due.is_empty() || self.publish(partition, due).await.is_none() {
                         break;
                     }
@@ -198,35 +201,70 @@ fn when_due(mut message: Arc<Message>, at: Position, late_s: u64) -> Option<Arc<
     Some(message)
 }
 
-/// Finds the messages that are due. During a hold, those that were scheduled since the jump lie
-/// among any number of older ones that must wait, so the search proceeds in steps.
-#[derive(Default)]
+/// Finds the messages to publish. They can lie among any number of others that must wait, so the
+/// search then proceeds in steps. During a hold, the messages from before the jump wait. During an
+/// outage, those wait whose permission depends on the memberships in an unavailable partition.
 struct Search {
+    partition_count: u16,
+    unavailable: Vec<PartitionId>,
     /// The due time and the position after which the next step begins.
     after: (u64, Position),
 }
 
 impl Search {
-    fn next_batch(&mut self, state: &PartitionState, time: DueTime) -> Vec<(Position, Scheduled)> {
-        let all = state.schedule().after(Default::default());
-        let due = batch(all.take_while(|(_, it)| it.due_ms <= time.all_upto_ms()));
-        if !due.is_empty() {
-            return due;
+    fn new(partition_count: u16) -> Self {
+        Self {
+            partition_count,
+            unavailable: Vec::new(),
+            after: Default::default(),
+        }
+    }
+
+    /// After a change, the search begins again, or a user's later messages could overtake those
+    /// that it has passed.
+    fn set_unavailable(&mut self, unavailable: Vec<PartitionId>) {
+        if unavailable != self.unavailable {
+            self.unavailable = unavailable;
+            self.after = Default::default();
+        }
+    }
+
+    fn next_batch(
+        &mut self,
+        state: &PartitionState,
+        time: DueTime,
+        policy: &Policy,
+    ) -> Vec<(Position, Scheduled)> {
+        if self.unavailable.is_empty() {
+            let all = state.schedule().after(Default::default());
+            let due = batch(all.take_while(|(_, it)| it.due_ms <= time.all_upto_ms()));
+            if !due.is_empty() {
+                return due;
+            }
         }
         let rest = state.schedule().after(self.after);
         let rest = rest.take_while(|(_, it)| it.due_ms <= time.some_upto_ms());
         let step = Vec::from_iter(rest.take(VISITS_MAX.get()));
         let is_due = |it: &Scheduled| time.is_due(it.parts().published_ms, it.due_ms);
-        let due = batch(step.iter().copied().filter(|(_, it)| is_due(it)));
+        let ready = step.iter().copied();
+        let due = batch(ready.filter(|(_, it)| is_due(it) && !self.is_blocked(it, policy)));
         magpie_failpoint::case!(
             "a message becomes due by the later reading",
-            !due.is_empty()
+            due.iter().any(|(_, it)| it.due_ms > time.all_upto_ms())
         );
         if due.is_empty() {
             let last = step.get(VISITS_MAX.get() - 1);
             self.after = last.map_or_else(Default::default, |(at, it)| (it.due_ms, *at));
         }
         due
+    }
+
+    /// Whether an outage keeps the message's permission from being checked.
+    fn is_blocked(&self, scheduled: &Scheduled, policy: &Policy) -> bool {
+        let sender = String::from_utf8_lossy(scheduled.parts().sender);
+        self.unavailable
+            .contains(&partition_of(&sender, self.partition_count))
+            && permission::needs_memberships(policy, scheduled.permit, &scheduled.publish())
     }
 }
 

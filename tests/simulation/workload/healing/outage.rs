@@ -13,6 +13,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::layout::{Layout, Nodes};
+use super::scheduled::Scheduled;
 use crate::plan::{HOLD, HOLD_BYTES};
 use crate::record::Violation;
 use crate::story::count;
@@ -48,6 +49,7 @@ pub(super) struct Outage {
     _mover: Canary,
     /// It is offline at first, and connects during the outage.
     keeper: Option<Canary>,
+    scheduled: Option<Scheduled>,
 }
 
 /// The topics, and the client ids of persistent sessions.
@@ -98,13 +100,18 @@ impl Outage {
             writer: name_in(world, healthy, "writer"),
             stranded: name_in(world, lost, "stranded"),
         };
-        let outage = Self::subscribe(names, *victim, *survivor).await;
+        let outage = Self::subscribe(world, names, *victim, *survivor).await;
         outage
             .map(Some)
             .map_err(violates("a healthy cluster serves its clients"))
     }
 
-    async fn subscribe(names: Names, victim: usize, survivor: usize) -> anyhow::Result<Self> {
+    async fn subscribe(
+        world: &World,
+        names: Names,
+        victim: usize,
+        survivor: usize,
+    ) -> anyhow::Result<Self> {
         let subscriber = async |node, name: &str, topics: &[&String]| {
             let mut client = connect(node, name, true).await?;
             for topic in topics {
@@ -124,8 +131,10 @@ impl Outage {
         for topic in kept {
             writer.publish(topic, "before").await?;
         }
+        let scheduled = Scheduled::prepare(world, survivor, names.lost, names.healthy).await?;
         Ok(Self {
             names,
+            scheduled,
             writer,
             _mover: mover,
             keeper: None,
@@ -157,6 +166,9 @@ impl Outage {
             let mut mover = promptly(world, "the CONNECT of a dead node's client", moving).await?;
             expect(&mut mover, &names.topic, &["before", "during"]).await?;
             mover.disconnect().await;
+            if let Some(scheduled) = &self.scheduled {
+                scheduled.observe(node).await?;
+            }
             if world.plan.settings.contains_key(HOLD) {
                 flood(&mut writer, &names.flood_topic).await?;
             }
@@ -214,6 +226,9 @@ impl Outage {
             );
         }
         stranded.disconnect().await;
+        if let Some(scheduled) = &self.scheduled {
+            scheduled.end(world).await?;
+        }
         Ok(())
     }
 }
@@ -293,7 +308,11 @@ impl Names {
 }
 
 /// The user has the name of the client, and so its memberships are in the same partition.
-async fn connect(node: usize, name: &str, is_persistent: bool) -> anyhow::Result<Canary> {
+pub(super) async fn connect(
+    node: usize,
+    name: &str,
+    is_persistent: bool,
+) -> anyhow::Result<Canary> {
     Canary::open(node, name, json!({"sub": name, "root": true}), |connect| {
         connect.client_id = name.try_into().expect("valid text");
         connect.clean_start = !is_persistent;
@@ -316,7 +335,11 @@ async fn flood(writer: &mut Canary, topic: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn expect(client: &mut Canary, topic: &str, payloads: &[&str]) -> anyhow::Result<()> {
+pub(super) async fn expect(
+    client: &mut Canary,
+    topic: &str,
+    payloads: &[&str],
+) -> anyhow::Result<()> {
     let last = payloads.last().expect("a payload");
     let got = receive_until(client, topic, last).await?;
     ensure!(got == payloads, "{} received {got:?}", client.name);
