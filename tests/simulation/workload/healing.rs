@@ -7,6 +7,7 @@ mod layout;
 mod outage;
 mod rules;
 mod scheduled;
+mod stops;
 mod victims;
 
 use std::cell::{Cell, RefCell};
@@ -33,6 +34,8 @@ use outage::Outage;
 use rules::Rules;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// A copy takes only a fraction of a second, and must be observed too.
+const LOOK_AT_REBUILD_EVERY: Duration = Duration::from_millis(80);
 /// The default of `cluster.down_after`.
 const DOWN_AFTER: Duration = Duration::from_secs(10);
 /// The promise: how long deaths may disturb the clients of the other nodes.
@@ -242,7 +245,8 @@ impl<'a> Cluster<'a> {
                 if !self.has_mishap.get() {
                     self.none_moves_early(&before, has_rebuild)?;
                 }
-                sleep(LOOK_EVERY.min(time.saturating_sub(died.elapsed()))).await;
+                let left = time.saturating_sub(died.elapsed());
+                sleep(self.pause_between_looks(died).min(left)).await;
             }
             Ok::<_, Violation>(())
         };
@@ -270,6 +274,15 @@ impl<'a> Cluster<'a> {
             outage.end(world).await?;
         }
         Ok(())
+    }
+
+    fn pause_between_looks(&self, died: Instant) -> Duration {
+        let is_due = died.elapsed() + LOOK_EVERY + SHOWS_WITHIN >= self.due_after();
+        if is_due && self.rules().has_rebuild(&self.layout.borrow()) {
+            LOOK_AT_REBUILD_EVERY
+        } else {
+            LOOK_EVERY
+        }
     }
 
     fn survivors_are_ready(&self, survivors: &Nodes) -> Result<(), Violation> {
@@ -341,10 +354,15 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    /// Updates the layout, and checks the margin that the nodes report.
+    /// Updates the layout. Checks the margin that the nodes report, and which of them may stop.
     async fn look(&self) -> Result<(), Violation> {
+        let began = Instant::now();
         let mut layout = self.layout();
+        let answers = stops::ask(&layout, &self.rules().live).await;
         layout.update(self.world).await;
+        if self.disturbed.get() + NOTICED_WITHIN < began {
+            stops::check(&answers, &self.layout.borrow(), &layout, &self.rules())?;
+        }
         let margin = layout.margin(&self.rules().live).max(0);
         let mut overstated = self.overstated.borrow_mut();
         overstated.retain(|node, _| layout.promises.get(node).is_some_and(|it| *it > margin));
