@@ -36,7 +36,7 @@ from storage.stored.sample import (
     unpack,
 )
 
-pytestmark = pytest.mark.default
+pytestmark = [pytest.mark.default, pytest.mark.debug]
 
 CLUSTERS_MAX = 4
 # The fail points of the raise to the floor. With each step, a later one is armed, so that the other nodes cannot complete the raise.
@@ -58,7 +58,8 @@ def results(request, magpie):
 
 @pytest.mark.parametrize("name", [case(name) for name in NAMES])
 def test_all_is_found_and_delivered(results, name):
-    results[name].result()
+    if results[name].result():
+        pytest.skip("the sample opens and serves, but the kills during its raise need the fail points of a debug build")
 
 
 def test_a_log_of_format_7_without_its_newest_writes_is_refused(magpie, tmp_path):
@@ -82,12 +83,15 @@ def isolate_thread():
 
 
 def check_sample(magpie, name, on_exit):
+    """Returns whether it had to leave out the kills."""
     isolate_thread()
     cluster = on_exit.push(SampleCluster(magpie))
     home = cluster.home
     one, two, three = cluster.nodes
     unpack(name, home)
-    if marked_format(one) < FLOOR and b"FAILPOINTS_FILE" in magpie.read_bytes():
+    is_raised = marked_format(one) < FLOOR
+    has_fail_points = b"FAILPOINTS_FILE" in magpie.read_bytes()
+    if is_raised and has_fail_points:
         kill_at_each_step(cluster)
     with cluster:
         assert [marked_format(node) for node in cluster.nodes] == [FLOOR] * 3
@@ -103,10 +107,10 @@ def check_sample(magpie, name, on_exit):
             format_7.check_wills(two)
         if (home / format_8.FILE).exists():
             format_8.check_wills(two)
+    return is_raised and not has_fail_points
 
 
 def kill_at_each_step(cluster):
-    """Only a debug build has fail points."""
     for steps in RAISE_STEPS:
         for node in cluster.nodes:
             points = cluster.home / f"{node.name}.failpoints"
