@@ -37,8 +37,7 @@ class Device:
             except (packets.Closed, OSError) as error:
                 if time.monotonic() > deadline:
                     raise Failure(f"{self.name} is not served on {self.node.name}: {error!r}") from error
-                self.close()
-                self.node = next(candidates)
+                self.move_to(next(candidates))
                 time.sleep(0.2)
 
     def exchange(self) -> None:
@@ -60,6 +59,11 @@ class Device:
             else:
                 raise packets.Closed(f"{packet.code:#x} {packet.reason()}")
 
+    def move_to(self, node: Node) -> None:
+        """Makes the next exchange resume the session on this node."""
+        self.close()
+        self.node = node
+
     def close(self) -> None:
         if self.client:
             self.client.close()
@@ -67,6 +71,13 @@ class Device:
 
     def _connect(self) -> Client:
         return Client(self.node.mqtt, self.name, clean=False, keep_alive_s=0, properties=packets.session_expiry(3600))
+
+
+def require_service(devices: Sequence[Device]) -> float:
+    """Makes one attempt for each device, all at once. Returns the monotonic time at which the last was served."""
+    with ThreadPoolExecutor(len(devices)) as pool:
+        list(pool.map(Device.exchange, devices))
+    return time.monotonic()
 
 
 def await_service(devices: Sequence[Device], nodes: Sequence[Node]) -> float:

@@ -10,7 +10,7 @@ from kit.cluster import Cluster, Node
 from kit.mqtt.blocking import Client
 from kit.mqtt.decoding import Packet, decode
 from report import say, wait_until
-from resilience.healing.devices import Device, await_service
+from resilience.healing.devices import Device, await_service, require_service
 from resilience.healing.replicas import await_down, await_replicas, key_in, voters
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
@@ -77,7 +77,10 @@ def test_nine_nodes_lose_two_and_refuse_only_what_needs_their_partitions(magpie,
         died = kill(*pair)
         wait_until("all seven are ready", 90, lambda: all(node.status()["unavailable_partitions"] == lost and node.is_ready() for node in alive), every=0.25)
         say(f"without {len(lost)} of {partitions} partitions, all seven nodes are ready after {time.monotonic() - died:.1f} s")
-        say(f"all clients that need no lost partition are served after {await_service(spared, alive) - died:.1f} s")
+        # No retry is needed from now on. The clients of the other nodes keep their connections.
+        for it, node in zip([it for it in spared if it.node in pair], alive[:2], strict=True):
+            it.move_to(node)
+        say(f"all clients that need no lost partition are served after {require_service(spared) - died:.1f} s")
 
         reason = f"partition {lost[0]} is unavailable"
         for node in alive:
@@ -96,9 +99,7 @@ def test_nine_nodes_lose_two_and_refuse_only_what_needs_their_partitions(magpie,
         assert "is unavailable until" in alive[0].ctl("sessions", "list", code=1).stderr
         receivers = alive[0].ctl("receivers", lost_topic)
         assert "the cluster could not run the query: partition" in receivers.stdout + receivers.stderr
-        # No retry is needed from now on.
-        for it in spared:
-            it.exchange()
+        require_service(spared)
 
         returned = time.monotonic()
         for node in pair:
