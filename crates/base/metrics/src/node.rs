@@ -3,6 +3,8 @@
 crate::description::declare! {
     /// Disk space that this node can use before the limits on queued messages, history and sinks apply.
     DISK_NEEDED_BYTES: Gauge = "magpie_disk_needed_bytes";
+    /// The free disk space below which this node refuses messages. It grows with the store and the log.
+    DISK_RESERVED_BYTES: Gauge = "magpie_disk_reserved_bytes";
     /// Capacity of the file system that has the data directory.
     DISK_SIZE_BYTES: Gauge = "magpie_disk_size_bytes";
     /// Times that the node found one of its files deleted or replaced by another program.

@@ -30,7 +30,6 @@ use magpie_partitions::outages::Outages;
 use magpie_partitions::stream::{Records, Stream, answer_with};
 use magpie_rpc::{Identity, NodeTls, Secret};
 use magpie_state::{ClientId, ClusterId, NodeId, PartitionId, Position, Version};
-use magpie_storage::{Log, Space};
 use magpie_task::OpaqueArc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -109,7 +108,6 @@ pub struct Features {
     pub(crate) control_plane: ControlPlane,
     pub(crate) identity: Arc<Identity>,
     pub(crate) tls: Option<Arc<NodeTls>>,
-    pub(crate) log: Log,
     pub(crate) feeds: Feeds,
     pub(crate) is_formed: watch::Sender<bool>,
     pub(crate) fatal: FatalSwitch,
@@ -314,8 +312,8 @@ impl Cluster {
             done(Submitted::NoRoom);
             return Ok(());
         }
-        if self.log.space() != Space::Ok {
-            // The remaining disk space is reserved for votes, membership, purges and acknowledgements.
+        if !self.disk.admit(partition, &records) {
+            // The remaining disk space is for acknowledgements, deletes and the work that frees space.
             magpie_metrics::PUBLISHES_REFUSED_TOTAL
                 .with("disk_full")
                 .increment(u64::from(records.count()));

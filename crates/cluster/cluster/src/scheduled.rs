@@ -23,7 +23,7 @@ use magpie_state::partition::{PartitionState, Scheduled};
 use magpie_state::{
     CertificateIds, Condition, PartitionId, Position, Publish, Record, ScheduleRecord, partition_of,
 };
-use magpie_storage::{Log, Space};
+use magpie_storage::Log;
 
 use crate::permission::{self, Permission};
 use magpie_codec::Message;
@@ -102,7 +102,8 @@ impl Scheduler {
                 gauges.set([size.messages, size.bytes]);
                 magpie_task::tick(LOOK_EVERY).await;
                 let time = self.partitions.clock.due_time();
-                while self.log.space() == Space::Ok {
+                // Scheduled messages may be what fills the disk, so they do not wait like new ones.
+                while self.log.free_space().has_margin() {
                     search.set_unavailable(self.partitions.outages().list());
                     let policy = Arc::clone(&self.access.policy().borrow());
                     let due = group.with_state(|state| search.next_batch(state, time, &policy));

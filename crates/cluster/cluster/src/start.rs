@@ -227,7 +227,6 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         control_plane: plane,
         identity: Arc::clone(&disk.identity),
         tls,
-        log: disk.log.clone(),
         feeds,
         is_formed: watch::Sender::new(false),
         fatal,
@@ -305,6 +304,7 @@ async fn open_disk(config: &Arc<Config>) -> Result<OnDisk, StartError> {
             "log recovered"
         );
         let store = Arc::new(SledStore::open(dir.db_dir(), STORE_CACHE_BYTES).map_err(in_dir)?);
+        store.share_disk_with(&log).map_err(in_dir)?;
         let stores = Stores {
             rows: Arc::<SledStore>::clone(&store),
             payloads: PayloadDir::new(dir.payload_dir(), RealDisk),
@@ -391,8 +391,8 @@ fn form(cluster: &Features, settings: &Settings) {
     }
     partitions.form(control.format().clone(), cluster.fatal.clone());
     cluster.subscriptions.form(&cluster.control_plane);
-    cluster.retained.form(&cluster.log);
-    cluster.qos0.form(&cluster.log);
+    cluster.retained.form(&cluster.disk);
+    cluster.qos0.form();
     cluster.shares.form();
     let wills = Wills {
         access: access.clone(),

@@ -1,5 +1,7 @@
 //! This node's disk: its usage, its scrubbing, and the comparison of its size with what the limits on queued messages, history and sinks allow to accumulate on it.
 
+mod admission;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,6 +13,7 @@ use magpie_storage::{Log, PayloadFiles, RealDisk};
 use magpie_task::OpaqueArc;
 use parking_lot::Mutex;
 
+use self::admission::Admission;
 use crate::group::ControlGroup;
 use crate::this_node::ThisNode;
 
@@ -128,6 +131,7 @@ pub struct Disk {
     pub(crate) stores: Stores,
     pub(crate) disk_shortfall: Arc<Mutex<Option<String>>>,
     pub(crate) has_unsaved_files: Arc<AtomicBool>,
+    admission: Arc<Admission>,
 }
 
 impl Disk {
@@ -139,6 +143,7 @@ impl Disk {
             stores,
             disk_shortfall: Arc::default(),
             has_unsaved_files: Arc::default(),
+            admission: Arc::default(),
         }
     }
 
@@ -172,6 +177,8 @@ impl Disk {
                     magpie_metrics::DISK_SIZE_BYTES.set(size as f64);
                     magpie_metrics::DISK_NEEDED_BYTES.set(limits.needed_bytes() as f64);
                 }
+                let threshold_bytes = self.log.free_space().threshold_bytes();
+                magpie_metrics::DISK_RESERVED_BYTES.set(threshold_bytes as f64);
                 let shortfall = known.and_then(|(limits, size)| limits.shortfall(size));
                 let before = std::mem::replace(&mut *self.disk_shortfall.lock(), shortfall.clone());
                 if let Some(shortfall) = shortfall.filter(|_| before.is_none()) {

@@ -51,6 +51,7 @@ impl Pinger {
         loop {
             self.members.confirm_own();
             self.members.pings.close_unused();
+            self.health.disk.review_replicas(&self.members);
             self.members
                 .peers
                 .begin_round(self.node.config.quorum_lost_after);
@@ -151,7 +152,12 @@ impl Pinger {
             let peers = &self.members.peers;
             peers.with_restarts(|it| it.set_leaving(answer.id, is_leaving));
         }
+        let is_disk_short = answer.as_ref().is_some_and(|it| it.is_disk_short);
         self.members.peers.answered(node, answer);
+        // Publishers would take more of that disk until the next round.
+        if is_disk_short {
+            self.health.disk.review_replicas(&self.members);
+        }
     }
 
     fn learn(&self, node: NodeId, asked: Instant, reply: &proto::PingReply) -> Answer {
@@ -196,6 +202,7 @@ impl Pinger {
             holes: history_copies::decode(reply.history.iter().flat_map(|it| &it.replicas)),
             capacity: reply.capacity.as_ref().map(holdings::decode),
             is_scrub_due: reply.is_scrub_due,
+            is_disk_short: reply.is_disk_short,
             former: None,
         }
     }
@@ -255,6 +262,7 @@ impl Pinger {
             capacity: self.members.holdings.encode(),
             // This is read after the replicas, because it is set before one of them stops.
             is_scrub_due: self.members.holdings.is_scrub_due(),
+            is_disk_short: self.health.disk.is_short(),
         }
     }
 }

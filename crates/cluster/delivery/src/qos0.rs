@@ -19,7 +19,6 @@ use magpie_codec::Message;
 use magpie_control::{ControlGroup, ControlPlane, Disk, Members};
 use magpie_partitions::Partitions;
 use magpie_state::{PartitionId, PublishHead, RuleSet};
-use magpie_storage::Log;
 use tokio::time::timeout_at;
 use tokio_util::sync::CancellationToken;
 
@@ -69,7 +68,7 @@ impl Qos0Buffers {
     }
 
     /// Starts one task for each partition, once the cluster has formed.
-    pub fn form(&self, log: &Log) {
+    pub fn form(&self) {
         let config = &self.partitions.config;
         let count = self.partitions.count();
         let wanted = config.settings.get().qos0_buffer_bytes.as_u64();
@@ -80,7 +79,7 @@ impl Qos0Buffers {
             bytes_max: config.buffer_bytes(wanted.saturating_mul(count.into()), 1),
             bytes: AtomicUsize::new(0),
         });
-        let start = |partition| Intake::start(partition, self, &pool, log);
+        let start = |partition| Intake::start(partition, self, &pool);
         self.intakes
             .get_or_init(|| self.partitions.all().map(start).collect());
     }

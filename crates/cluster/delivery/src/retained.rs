@@ -13,11 +13,10 @@ use std::sync::{Arc, OnceLock};
 
 use futures::future::{BoxFuture, join_all};
 use magpie_codec::{TopicFilter, TopicName};
-use magpie_control::{ControlPlane, Members};
+use magpie_control::{ControlPlane, Disk, Members};
 use magpie_partitions::query::topic_filters;
 use magpie_partitions::{Error, HybridClock, Partitions, proto};
 use magpie_state::{PartitionId, partitions_of_any};
-use magpie_storage::Log;
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -51,9 +50,9 @@ impl Retained {
     }
 
     /// Starts the background writes and the expiry, once the cluster has formed.
-    pub fn form(&self, log: &Log) {
+    pub fn form(&self, disk: &Disk) {
         let partitions = &self.partitions;
-        let write_behind = |it| WriteBehind::new(partitions, it, log.clone());
+        let write_behind = |it| WriteBehind::new(partitions, it, disk.clone());
         self.newest
             .get_or_init(|| partitions.all().map(write_behind).collect());
         partitions

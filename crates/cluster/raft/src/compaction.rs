@@ -21,6 +21,8 @@ use super::log_store::LogStore;
 
 /// A group that has applied nothing since its checkpoint evaluates the policies so many times less often.
 const IDLE_FACTOR: u32 = 5;
+/// While disk space is tight, a checkpoint is due so many times sooner.
+const TIGHT_FACTOR: u32 = 8;
 
 pub(super) struct Compaction<M: StateMachine> {
     pub(super) raft: Raft,
@@ -38,20 +40,15 @@ impl<M: StateMachine> Compaction<M> {
     pub(super) async fn run(self, stop: CancellationToken) {
         let mut applied = self.shared.applied();
         let mut last_checkpoint = Instant::now();
-        // If all of a node's groups wrote their checkpoints at once, heartbeats would wait for the CPU and the disk.
-        let every = self.config.checkpoint_every / 64 * (64 - self.store.group().0 % 16);
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = magpie_task::tick(self.config.retention_every) => {}
             }
             applied.mark_unchanged();
-            let (bytes, is_dirty) = self.shared.since_checkpoint();
-            let is_due = bytes >= self.config.checkpoint_bytes
-                || last_checkpoint.elapsed() >= every
-                || self.shared.wants_checkpoint();
+            let is_dirty = self.shared.is_dirty();
             // A trigger fails only if the group has stopped, which `RaftGroup::fatal` reports.
-            if is_dirty && is_due {
+            if is_dirty && self.is_checkpoint_due(last_checkpoint.elapsed()) {
                 last_checkpoint = Instant::now();
                 let _ = self.raft.trigger().snapshot().await;
             }
@@ -70,6 +67,23 @@ impl<M: StateMachine> Compaction<M> {
                 }
             }
         }
+    }
+
+    /// Whether to replace a checkpoint of this age. While disk space is tight, checkpoints come
+    /// early: they end their earmarks, and they let deletes free space.
+    fn is_checkpoint_due(&self, age: Duration) -> bool {
+        // If all of a node's groups wrote their checkpoints at once, heartbeats would wait for the CPU and the disk.
+        let every = self.config.checkpoint_every / 64 * (64 - self.store.group().0 % 16);
+        let unsaved = self.shared.unsaved.lock();
+        let command_bytes = unsaved.command_bytes();
+        let row_bytes = unsaved.row_bytes();
+        drop(unsaved);
+        let is_due = |bytes, factor: u32| {
+            bytes >= self.config.checkpoint_bytes / u64::from(factor) || age >= every / factor
+        };
+        is_due(command_bytes, 1)
+            || (self.store.free_space().is_tight() && is_due(row_bytes, TIGHT_FACTOR))
+            || self.shared.wants_checkpoint()
     }
 
     /// The last index that may be purged now; `None` if there is nothing to purge.

@@ -32,6 +32,7 @@ use super::snapshot::{AllRows, SnapshotBody};
 use super::stored::{RawAccess, ReadBack};
 use super::turns::Turns;
 use super::unread;
+use super::unsaved::Unsaved;
 
 /// The most entries applied under one write lock.
 const APPLY_ENTRIES: usize = 512;
@@ -113,10 +114,8 @@ pub(super) struct AppliedState<M: StateMachine> {
     /// Whether the staging slot may have content. Locked while a snapshot is received and installed, because there is only one slot.
     pub(super) staging: Arc<tokio::sync::Mutex<bool>>,
     pub(super) turns: Arc<Turns>,
-    /// Bytes of commands applied since the group started.
-    applied_bytes: AtomicU64,
-    /// The value of `applied_bytes` when the last checkpoint collected its rows.
-    checkpointed_bytes: AtomicU64,
+    /// Locked after `state`.
+    pub(super) unsaved: Mutex<Unsaved>,
 }
 
 type Condition<M> = (fn(&M) -> bool, oneshot::Sender<()>);
@@ -157,6 +156,7 @@ impl<M: StateMachine> Driver<M> {
         latest.set(meta.clone());
         Ok(Self {
             shared: Arc::new(AppliedState {
+                unsaved: Unsaved::new(store.free_space()).into(),
                 store,
                 records: RwLock::new(checkpoint.records()),
                 shards: RwLock::new(checkpoint.shards().clone()),
@@ -181,8 +181,6 @@ impl<M: StateMachine> Driver<M> {
                 // A crash may have left a snapshot that was never installed, or the rows that one replaced.
                 staging: Arc::new(true.into()),
                 turns,
-                applied_bytes: AtomicU64::new(0),
-                checkpointed_bytes: AtomicU64::new(0),
             }),
         })
     }
@@ -295,12 +293,10 @@ impl<M: StateMachine> AppliedState<M> {
         })
     }
 
-    /// Returns the bytes of commands applied since the last checkpoint, and whether any entry was applied.
-    pub(super) fn since_checkpoint(&self) -> (u64, bool) {
-        let applied = self.applied_bytes.load(Ordering::Relaxed);
-        let bytes = applied.saturating_sub(self.checkpointed_bytes.load(Ordering::Relaxed));
+    /// Whether any entry was applied since the last checkpoint.
+    pub(super) fn is_dirty(&self) -> bool {
         let index = self.latest.meta().last_log_id.map_or(0, |last| last.index);
-        (bytes, *self.applied.borrow() > index)
+        *self.applied.borrow() > index
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, State<M>> {
@@ -353,8 +349,7 @@ impl<M: StateMachine> AppliedState<M> {
                     "cannot checkpoint a state with a partly applied command",
                 ));
             }
-            let bytes = self.applied_bytes.load(Ordering::Relaxed);
-            self.checkpointed_bytes.store(bytes, Ordering::Relaxed);
+            self.unsaved.lock().collect();
             checkpoint.raise_format(state.machine.format_of_rows());
             let changes = ShardChanges {
                 edits: state.machine.take_edits(),
@@ -387,6 +382,7 @@ impl<M: StateMachine> AppliedState<M> {
         })
         .await
         .map_err(io::Error::other)??;
+        self.unsaved.lock().save();
         // Raise the bound only after the write: the log may drop only what the checkpoint has on disk.
         self.purge_bound.store(purge_bound, Ordering::Release);
         self.latest.set(meta.clone());
@@ -450,7 +446,8 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
                 shared.lineage.lock().advance(entry.log_id, nonce);
                 done.push((index, answer, responder));
             }
-            shared.applied_bytes.fetch_add(bytes, Ordering::Relaxed);
+            let row_bytes_max = state.machine.row_bytes_max();
+            shared.unsaved.lock().apply(bytes, row_bytes_max);
             drop(state);
             fail_point!(
                 "applied",
@@ -524,6 +521,7 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
         let replaced = {
             let mut state = shared.write();
             *shared.lineage.lock() = lineage;
+            *shared.unsaved.lock() = Unsaved::new(shared.store.free_space());
             let installed = State {
                 machine,
                 is_broken: false,

@@ -49,6 +49,7 @@ mod stored;
 mod transport;
 mod turns;
 mod unread;
+mod unsaved;
 mod upkeep;
 mod wire;
 

@@ -49,7 +49,8 @@ pub(super) fn held_from(store: &LogStore, config: &Config, retain_bytes: u64) ->
     let is_held = !config.log_hold.is_zero()
         && needed >= store.range().start
         && store.growth().settled(bytes_max, config.log_hold) < Some(needed)
-        && store.free_bytes() >= config.log_hold_bytes_max;
+        && store.free_space().bytes() >= config.log_hold_bytes_max
+        && !store.free_space().is_tight();
     is_held.then_some(needed)
 }
 

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use futures::stream::{self, Stream};
 use magpie_state::Version;
-use magpie_storage::{GroupId, Log, Purged, Space};
+use magpie_storage::{FreeSpace, GroupId, Log, Purged, Space};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::oneshot;
@@ -193,8 +193,8 @@ impl LogStore {
         self.log.groups().len()
     }
 
-    pub(super) fn free_bytes(&self) -> u64 {
-        self.log.free_bytes()
+    pub(super) fn free_space(&self) -> &FreeSpace {
+        self.log.free_space()
     }
 
     /// Whether the disk is so full that appends may have to wait for space.

@@ -198,6 +198,12 @@ pub trait StateMachine: Default + Send + Sync + 'static {
         false
     }
 
+    /// An upper estimate of the bytes of all rows, apart from the [records](Tables::records). No
+    /// checkpoint writes more. It is read for each batch of commands, so it must be cheap.
+    fn row_bytes_max(&self) -> u64 {
+        u64::MAX
+    }
+
     /// Extracts a record from a command, as the value of a [`Logged`](RowValue::Logged) row. Returns `None` if there is no such record.
     #[must_use]
     fn extract(command: &Bytes, ordinal: u32) -> Option<Bytes> {

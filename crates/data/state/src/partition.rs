@@ -463,6 +463,10 @@ impl StateMachine for PartitionState {
         self.kept.wants_copies() || self.changed.len() + self.share_groups.unstored() > CHANGED_MAX
     }
 
+    fn row_bytes_max(&self) -> u64 {
+        self.memory().total()
+    }
+
     fn take_changed(&mut self) -> Vec<Row> {
         self.kept.copied();
         drop(self.take_edits());

@@ -4,6 +4,7 @@
 //! - [`KeyValue`]: the small store for applied state, with two implementations.
 //! - [`PayloadDir`]: append-only files for the queued messages that have left the log.
 //! - [`ShardFiles`]: append-only files for the memberships.
+//! - [`FreeSpace`]: how much of the disk new messages may take.
 //! - [`DataDir`]: the directory that holds them, locked against a second process.
 //!
 //! This crate knows neither Raft nor MQTT: an entry is a group, an index, a term and bytes.
@@ -18,6 +19,7 @@ mod key_value;
 mod log;
 mod payloads;
 mod permission;
+mod space;
 
 pub use data_dir::{DataDir, StoppedDataDir, UnfinishedDataDir, holder};
 pub use disk::{Disk, DiskFile, RealDisk, SimulatedDisk};
@@ -25,9 +27,9 @@ pub use error::Error;
 pub use group_id::GroupId;
 pub use key_value::{Batch, KeyValue, MemoryStore, SledStore, StoreUsage, Tree};
 pub use log::{
-    Entry, FsyncHistogram, Log, LogEnd, Metrics, Options, Purged, ReadOnlyLog, Recovered, Space,
-    TornTail,
+    Entry, FsyncHistogram, Log, LogEnd, Metrics, Options, Purged, ReadOnlyLog, Recovered, TornTail,
 };
 pub use payloads::{
     Claim, Location, PayloadDir, PayloadFiles, PayloadReader, ShardFile, ShardFiles,
 };
+pub use space::{Earmark, FreeSpace, Space};

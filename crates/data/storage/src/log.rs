@@ -32,14 +32,13 @@ mod scan;
 mod scrub;
 mod segment;
 mod slots;
-mod space;
 mod spares;
 mod threads;
 mod write_buffer;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -55,10 +54,10 @@ pub use metrics::{FsyncHistogram, Metrics};
 pub use read_only::ReadOnlyLog;
 pub use recovery::TornTail;
 pub(crate) use segment::number_of as segment_number_of;
-pub use space::Space;
 
 use crate::disk::Disk;
 use crate::error::Error;
+use crate::space::{FreeSpace, Space};
 use committer::Committer;
 use group::{Group, GroupCell, SegmentBytes};
 use keeper::Keeper;
@@ -83,7 +82,8 @@ pub struct Options {
     pub cache_bytes: usize,
     /// The limit on bytes queued for the committer, at which appends wait. Default 64 MiB.
     pub queue_bytes: usize,
-    /// With less free disk space than this, the log reports [`Space::Soft`]. Default 192 MiB; ballast files set aside further space.
+    /// With less free disk space than this, its own live bytes and the
+    /// [earmarks](crate::Earmark), the log reports [`Space::Soft`]. Default 192 MiB; ballast files set aside further space.
     pub soft_free_bytes: u64,
     /// With less free disk space than this, the log reports [`Space::Hard`]. Default 32 MiB.
     pub hard_free_bytes: u64,
@@ -149,8 +149,7 @@ struct OpenLog {
     names: Mutex<()>,
     groups: RwLock<HashMap<u32, Arc<GroupCell>, foldhash::fast::RandomState>>,
     metrics: metrics::Counters,
-    space: space::Watched,
-    free_bytes: AtomicU64,
+    free_space: FreeSpace,
     /// Set by the committer when a write finds the disk full, and cleared by the keeper.
     write_hit_full_disk: AtomicBool,
     /// The callers that wait for the next [scrub](Log::scrub).
@@ -199,6 +198,7 @@ impl Log {
             .collect();
         let shared = Arc::new(OpenLog {
             queue: Queue::new(options.queue_bytes),
+            free_space: FreeSpace::new(&options),
             options,
             disk,
             dir,
@@ -209,8 +209,6 @@ impl Log {
             names: Mutex::default(),
             groups: RwLock::new(groups),
             metrics: metrics::Counters::default(),
-            space: space::Watched::default(),
-            free_bytes: AtomicU64::new(u64::MAX),
             write_hit_full_disk: AtomicBool::new(false),
             scrubs: Mutex::default(),
         });
@@ -491,13 +489,17 @@ impl Log {
     /// Whether the disk is running out of space.
     #[must_use]
     pub fn space(&self) -> Space {
-        self.shared.space.now()
+        self.shared.free_space.space()
     }
 
-    /// The free space on the disk when it was last measured; `u64::MAX` if it is unknown.
+    /// The free space of the log's disk.
     #[must_use]
-    pub fn free_bytes(&self) -> u64 {
-        self.shared.free_bytes.load(Ordering::Relaxed)
+    pub fn free_space(&self) -> &FreeSpace {
+        &self.shared.free_space
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        &self.shared.dir
     }
 
     /// Returns `Ready` if [`append`](Self::append) would not block. Otherwise wakes `waker` once, when the queue has capacity again.
@@ -530,7 +532,7 @@ impl Log {
             live_bytes: segments.iter().map(|segment| segment.live_bytes()).sum(),
             queued_bytes: shared.queue.bytes() as u64,
             moved_bytes: shared.metrics.moved_bytes(),
-            space: shared.space.now(),
+            space: self.space(),
         }
     }
 

@@ -117,6 +117,8 @@ pub(crate) struct Answer {
     pub(crate) capacity: Option<Arc<Capacity>>,
     /// Whether its log and store may have remains of a replica that it has dropped.
     pub(crate) is_scrub_due: bool,
+    /// Whether its disk is too full for new messages.
+    pub(crate) is_disk_short: bool,
     /// The previous incarnation, and the time of its last reply. Set by [`Peers::answered`].
     pub(crate) former: Option<(NodeIncarnation, Instant)>,
 }
@@ -250,6 +252,14 @@ impl Peers {
             .iter()
             .filter(|(_, report)| report.asked.elapsed() <= age);
         fresh.map(|(group, _)| *group).collect()
+    }
+
+    /// For each member that has answered a ping within the last `age`, whether its disk is too full
+    /// for new messages.
+    pub(crate) fn disk_shortages(&self, age: Duration) -> BTreeMap<NodeId, bool> {
+        let known = self.known.lock();
+        let recent = known.answers().filter(|it| it.asked.elapsed() <= age);
+        recent.map(|it| (it.id.node, it.is_disk_short)).collect()
     }
 
     /// Reads a node's latest answer, if its ping was sent within the last `age`.
@@ -501,6 +511,7 @@ mod tests {
             holes: Holes::new(),
             capacity: None,
             is_scrub_due: false,
+            is_disk_short: false,
             former: None,
         };
         let start = Instant::now();

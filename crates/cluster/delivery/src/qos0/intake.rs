@@ -11,7 +11,6 @@ use magpie_partitions::Exception;
 use magpie_partitions::stream::{Done, Records, Stream};
 use magpie_state::partition::Rejection;
 use magpie_state::{EncodedRecords, PartitionId, PublishHead, Qos0Loss, Record, RuleSet};
-use magpie_storage::{Log, Space};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -36,7 +35,6 @@ pub(super) struct Intake {
     stream: Stream,
     retained: Retained,
     disk: Disk,
-    log: Log,
     /// A batch that has waited for this long is given up, like any submission to a stream.
     deadline: Duration,
     overflows: Counter,
@@ -47,7 +45,6 @@ impl Intake {
         partition: PartitionId,
         buffers: &Qos0Buffers,
         pool: &Arc<Pool>,
-        log: &Log,
     ) -> Arc<Self> {
         let partitions = &buffers.partitions;
         let intake = Arc::new(Self {
@@ -58,7 +55,6 @@ impl Intake {
             stream: partitions.stream(partition).clone(),
             retained: buffers.retained.clone(),
             disk: buffers.disk.clone(),
-            log: log.clone(),
             deadline: partitions.config.publish_deadline,
             overflows: dropped("overflow"),
         });
@@ -179,7 +175,7 @@ impl Intake {
 
     /// The reason to drop the copies of a batch. Its gap is small, and is submitted anyway.
     fn objection(&self, began: Instant) -> Option<&'static str> {
-        if self.disk.has_unsaved_files() || self.log.space() != Space::Ok {
+        if self.disk.has_unsaved_files() || !self.disk.has_space_for(self.partition) {
             return Some("disk_full");
         }
         (began.elapsed() > self.deadline).then_some("unavailable")

@@ -21,13 +21,13 @@ use bytes::Bytes;
 use foldhash::fast::RandomState;
 use futures::FutureExt;
 use magpie_codec::{Message, TopicFilter, TopicName};
+use magpie_control::Disk;
 use magpie_metrics::Counter;
 use magpie_partitions::Partitions;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::read_index::ReadIndexes;
 use magpie_partitions::stream::{Records, Stream};
 use magpie_state::{ClientId, EncodedRecords, PartitionId, Publish};
-use magpie_storage::{Log, Space};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -94,7 +94,7 @@ struct RetainedQueue {
     groups: Groups,
     stream: Stream,
     read_index: ReadIndexes,
-    log: Log,
+    disk: Disk,
     table: Mutex<Table>,
     /// Notified when the stream has accepted the last submission.
     queued: Notify,
@@ -154,14 +154,14 @@ impl WriteBehind {
         self.shared.table.lock().is_queuing
     }
 
-    pub(crate) fn new(partitions: &Partitions, partition: PartitionId, log: Log) -> Self {
+    pub(crate) fn new(partitions: &Partitions, partition: PartitionId, disk: Disk) -> Self {
         Self {
             shared: Arc::new(RetainedQueue {
                 partition,
                 groups: partitions.groups.clone(),
                 stream: partitions.stream(partition).clone(),
                 read_index: partitions.read_indexes(partition).clone(),
-                log,
+                disk,
                 table: Mutex::default(),
                 queued: Notify::new(),
                 replaced: magpie_metrics::RETAINED_REPLACED_TOTAL.handle(),
@@ -177,7 +177,7 @@ impl WriteBehind {
         }
         let (number, mut records) = table.take();
         drop(table);
-        if self.shared.log.space() != Space::Ok {
+        if !self.shared.disk.has_space_for(self.shared.partition) {
             records.encoded = self.removals(records.encoded);
         }
         if records.encoded.count() == 0 {

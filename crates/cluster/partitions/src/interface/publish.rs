@@ -28,7 +28,8 @@ pub enum Submitted {
     NotProposed,
     /// Never proposed, because the partition is marked as unavailable.
     Unavailable,
-    /// Never proposed, because this node is low on disk space, or cannot save a deleted file.
+    /// Never proposed, because this node or the partition is low on disk space, or this node cannot
+    /// save a deleted file.
     NoRoom,
     /// May or may not have been committed. Close the connection, so that the client retries.
     Unknown,

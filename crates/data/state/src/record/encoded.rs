@@ -98,6 +98,22 @@ impl EncodedRecords {
         self.must_read
     }
 
+    /// Whether each record clears a retained message or deletes a message. This decodes them.
+    #[must_use]
+    pub fn are_removals(&self) -> bool {
+        // Only a large payload makes a part.
+        if !self.parts.is_empty() {
+            return false;
+        }
+        let mut rest = Bytes::copy_from_slice(&self.bytes);
+        (0..self.count).all(|_| match Record::decode(&mut rest) {
+            Ok(Record::Publish(it)) => {
+                it.is_delete() || (it.retain && it.message.payload.is_empty())
+            }
+            _ => false,
+        })
+    }
+
     /// The bytes of the records, without a copy. A record can span several parts.
     pub fn into_parts(self) -> impl Iterator<Item = Bytes> {
         let last = Some(self.bytes.freeze()).filter(|it| !it.is_empty());
@@ -122,6 +138,28 @@ mod tests {
     use super::*;
     use crate::Publish;
     use crate::partition::{Append, PartitionCommand};
+
+    #[test]
+    fn one_message_with_content_makes_a_batch_more_than_removals() {
+        let are_removals = |messages: &[(usize, bool)]| {
+            let mut records = EncodedRecords::default();
+            for &(size, retain) in messages {
+                let message = Message::new(TopicName::from_static("t"), Bytes::from(vec![7; size]));
+                let publish = Publish::from_broker(Arc::new(message));
+                let head = PublishHead {
+                    retain,
+                    ..publish.head()
+                };
+                records.push_publish(&head, &publish.message);
+            }
+            records.are_removals()
+        };
+        let clear = (0, true);
+        assert!(are_removals(&[clear, clear]));
+        for other in [(0, false), (1, true), (SHARED_BYTES_MIN, true)] {
+            assert!(!are_removals(&[clear, other]) && !are_removals(&[other, clear]));
+        }
+    }
 
     proptest! {
         #[test]

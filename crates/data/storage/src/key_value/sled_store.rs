@@ -13,7 +13,7 @@ use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::thread::{self, JoinHandle};
 
@@ -21,10 +21,12 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
 use self::database::Database;
-use self::directories::Directories;
+use self::directories::{Directories, device};
 use self::eviction::scan;
 use super::{Batch, KeyValue, StoreUsage, Tree};
 use crate::error::Error;
+use crate::log::Log;
+use crate::space::Earmark;
 
 /// sled loads a whole tree to drop it. The rows of a larger tree are deleted first.
 const DROPPED_BYTES_MAX: u64 = 4 << 20;
@@ -54,6 +56,10 @@ struct Shared {
     /// The keys that a rewrite leaves out, each range with the name of its tree.
     abandoned: Mutex<HashSet<(String, Keys)>>,
     usage: Mutex<StoreUsage>,
+    /// The space for the next rewrite, if the store is on the log's disk. Locked after `usage`.
+    earmark: Mutex<Option<Earmark>>,
+    /// The length of the running rewrite's copy.
+    copied_bytes: AtomicU64,
     is_closing: AtomicBool,
 }
 
@@ -103,6 +109,8 @@ impl SledStore {
             rewriting: Mutex::default(),
             abandoned: Mutex::default(),
             usage: Mutex::default(),
+            earmark: Mutex::default(),
+            copied_bytes: AtomicU64::new(0),
             is_closing: AtomicBool::new(false),
         });
         let rewriter = thread::Builder::new().name("store-rewrite".into()).spawn({
@@ -114,6 +122,18 @@ impl SledStore {
             handles: Mutex::default(),
             rewriter: Some(rewriter.map_err(Error::io("start a thread for", dir.as_ref()))?),
         })
+    }
+
+    /// Keeps the space for a rewrite earmarked from now on, unless `log` is on another disk.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn share_disk_with(&self, log: &Log) -> Result<(), Error> {
+        if device(log.dir())? == device(&self.shared.directories.current)? {
+            *self.shared.earmark.lock() = Some(log.free_space().earmark_rewrite());
+            rewrite::measure(&self.shared);
+        }
+        Ok(())
     }
 
     /// Rewrites the store if another program has deleted or replaced its file, after passing the
@@ -238,6 +258,8 @@ impl KeyValue for SledStore {
     }
 
     fn flush(&self) -> Result<(), Error> {
+        // The earmark for the rewrite must grow before that of the caller's checkpoint ends.
+        rewrite::measure(&self.shared);
         // A rewrite that replaces this database meanwhile has made the same changes durable in its copy.
         self.shared.database().flush()
     }

@@ -19,9 +19,9 @@ use super::queue::{Action, Operation, Work};
 use super::record::{HEADER_BYTES, Header, Kind, Position, record_bytes};
 use super::segment::Segment;
 use super::slots::Slot;
-use super::space::Space;
 use super::write_buffer::WriteBuffer;
 use crate::error::Error;
+use crate::space::Level;
 
 /// Writes are padded to a page boundary, so that the kernel need not read a partly written page first.
 const PAGE_BYTES: usize = 4096;
@@ -136,7 +136,7 @@ impl Committer {
             if self.shared.queue.is_closed() {
                 return Err(Error::Closed);
             }
-            self.shared.space.set(Space::Hard);
+            self.shared.free_space.raise(Level::Exhausted);
             let end = self.end() as usize + 2 * HEADER_BYTES;
             let room = (self.segment.bytes as usize).saturating_sub(end);
             let mut batch = self.shared.queue.take_overtaking(room);
@@ -334,7 +334,7 @@ impl Committer {
             self.shared
                 .write_hit_full_disk
                 .store(true, Ordering::Release);
-            self.shared.space.set(Space::Hard);
+            self.shared.free_space.raise(Level::Exhausted);
             self.shared.spares.call_keeper();
             std::thread::sleep(WAIT_FOR_ROOM);
         }

@@ -14,18 +14,18 @@ use super::queue::{Action, Operation};
 use super::reserve::Reserve;
 use super::scrub::Scrub;
 use super::segment::Segment;
-use super::space::Space;
 use super::spares::Spares;
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
+use crate::space::Level;
 
 const FILL_BYTES: usize = magpie_platform::disk::bytes_per_sync(256 << 10) as usize;
 /// How many bytes of zeros share a sync while no spare segment is ready.
 const URGENT_BYTES: u32 = 4 << 20;
 /// A new segment must leave free disk space of at least its own length divided by this.
 const LEFT_FRACTION: u32 = 16;
-/// Up to `spare_segments` files always wait for reuse. Further ones wait this long, which outlasts
-/// the pause between two trims of a busy log ...
+/// Unless space is tight, up to `spare_segments` files always wait for reuse. Further ones wait this
+/// long, which outlasts the pause between two trims of a busy log ...
 const SURPLUS_KEPT_FOR: Duration = Duration::from_secs(15);
 /// ... and together take at most the disk's free space divided by this.
 const SURPLUS_FRACTION: u64 = 8;
@@ -140,14 +140,24 @@ impl Keeper {
         let options = &self.shared.options;
         let surplus = files.saturating_sub(options.spare_segments) as u64;
         let bytes = surplus * u64::from(options.segment_bytes);
-        bytes == 0
-            || bytes <= self.free_bytes().saturating_sub(options.soft_free_bytes) / SURPLUS_FRACTION
+        let threshold = self.shared.free_space.threshold_bytes();
+        bytes == 0 || bytes <= self.free_bytes().saturating_sub(threshold) / SURPLUS_FRACTION
     }
 
     /// Deletes the surplus of files that have waited too long, or whose space is needed.
     fn delete_surplus(&mut self, now: Instant) -> Result<(), Error> {
-        while self.free.len() > self.shared.options.spare_segments
-            && (now - self.free[0].since >= SURPLUS_KEPT_FOR || !self.has_room_for(self.free.len()))
+        let spares = self.shared.options.spare_segments;
+        let is_tight = self.shared.free_space.is_tight();
+        // The files for missing spares stay, because there may be no space to create them again.
+        let kept = if is_tight {
+            spares.saturating_sub(self.shared.spares.count())
+        } else {
+            spares
+        };
+        while self.free.len() > kept
+            && (is_tight
+                || now - self.free[0].since >= SURPLUS_KEPT_FOR
+                || !self.has_room_for(self.free.len()))
         {
             match remove(&*self.shared.disk, &self.free[0].path) {
                 Err(error) if error.is_shortage() => break,
@@ -162,7 +172,6 @@ impl Keeper {
         self.delete_surplus(Instant::now())?;
         let options = &self.shared.options;
         let free = self.free_bytes();
-        self.shared.free_bytes.store(free, Ordering::Relaxed);
         let has_spare = self.shared.spares.count() > 0;
         let segment = u64::from(options.segment_bytes);
         // The committer says so when a write found no room.
@@ -177,19 +186,16 @@ impl Keeper {
             free,
             segment + options.hard_free_bytes,
         )?;
-        self.shared.space.set(
-            if free < options.hard_free_bytes
-                || (self.is_full && !has_spare)
-                || has_failed
-                || self.reserve.is_given()
-            {
-                Space::Hard
-            } else if free < options.soft_free_bytes || self.is_full {
-                Space::Soft
-            } else {
-                Space::Ok
-            },
-        );
+        let floor = if (self.is_full && !has_spare) || has_failed || self.reserve.is_given() {
+            Level::Exhausted
+        } else if self.is_full {
+            Level::Low
+        } else {
+            Level::Ample
+        };
+        let segments = self.shared.segments.all();
+        let live_bytes = segments.iter().map(|it| it.live_bytes()).sum();
+        self.shared.free_space.measured(free, live_bytes, floor);
         Ok(())
     }
 

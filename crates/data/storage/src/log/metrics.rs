@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::space::Space;
+use crate::space::Space;
 
 const BUCKETS: usize = 24;
 

@@ -9,7 +9,6 @@ use std::io;
 use super::Log;
 use super::keeper::Keeper;
 use super::queue::{Action, Done};
-use super::space::Space;
 use crate::error::Error;
 
 /// A scrub that is running.
@@ -40,7 +39,7 @@ impl Keeper {
             }
             let below = self.active().max(self.last_recycled) + 1;
             self.scrub = Some(Scrub { below, callers });
-            if self.shared.space.now() != Space::Ok {
+            if !self.shared.free_space.has_margin() {
                 self.abandon_scrub();
                 return Ok(());
             }

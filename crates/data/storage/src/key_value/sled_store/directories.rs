@@ -63,12 +63,7 @@ impl Directories {
 
     /// Fails if the current directory is a mount point, which cannot be renamed.
     pub(super) fn check_movable(&self) -> Result<(), Error> {
-        let device = |dir| {
-            fs::metadata(dir)
-                .map(|it| it.dev())
-                .map_err(Error::io("inspect", dir))
-        };
-        if device(self.current.as_path())? == device(self.parent())? {
+        if device(&self.current)? == device(self.parent())? {
             return Ok(());
         }
         let why = "it is a mount point; mount the disk elsewhere, and link to a directory on it";
@@ -110,6 +105,12 @@ impl Directories {
     fn parent(&self) -> &Path {
         self.current.parent().unwrap_or(&self.current)
     }
+}
+
+/// The file system that has this directory.
+pub(super) fn device(dir: &Path) -> Result<u64, Error> {
+    let found = fs::metadata(dir).map_err(Error::io("inspect", dir))?;
+    Ok(found.dev())
 }
 
 fn exists(dir: &Path) -> Result<bool, Error> {

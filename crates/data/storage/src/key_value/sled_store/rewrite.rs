@@ -4,6 +4,8 @@
 //! rows that were read before it. So the copy ends up with the last value of every key. Changes wait while that queue is full, and
 //! during the swap; reads wait only during the swap.
 
+mod schedule;
+
 use std::io;
 use std::ops::Bound;
 use std::path::Path;
@@ -16,22 +18,15 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::MutexGuard;
 
+use self::schedule::{LEFT_BYTES, Observed, Schedule, Size};
 use super::database::Database;
 use super::eviction::Scanned;
 use super::{Change, Shared};
 use crate::disk::{Disk as _, RealDisk};
 use crate::error::Error;
 use crate::key_value::Batch;
+use crate::space::Space;
 
-/// A rewrite is due when the file is longer than this plus [`LIVE_FACTOR`] times the live bytes, plus [`ROW_BYTES`] for each row. That is
-/// half as much again as a fresh copy takes.
-const SLACK_BYTES: u64 = 48 << 20;
-const LIVE_FACTOR: u64 = 3;
-const ROW_BYTES: u64 = 96;
-/// A copy is expected to take this many times the live bytes.
-const COPY_FACTOR: u64 = 2;
-/// A rewrite leaves this much of the disk to the log.
-const LEFT_BYTES: u64 = 96 << 20;
 /// Rows are copied in batches of at most about this size. sled holds up the readers of all databases for each.
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_KEYS: usize = 512;
@@ -44,32 +39,35 @@ const QUEUED_MAX: usize = 4;
 /// garbage, or keep it from ever being complete.
 const COPIED_PER_REPLAYED: usize = 4;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// After a failure, the next attempt waits this long, and ten times as long as the failed one took.
-const RETRY_AFTER: Duration = Duration::from_secs(30);
 
 /// Updates the store's usage and rewrites it when that is due, until the store closes.
 pub(super) fn whenever_due(shared: &Shared) {
-    let mut last_copy = (0, 0);
-    // After a failure, which may have left a directory behind.
-    let mut retry_at = None;
+    let mut schedule = Schedule::default();
     while !shared.is_closing.load(Ordering::Acquire) {
-        let (file_bytes, live_bytes) = measure(shared);
-        let began = Instant::now();
-        let limit = limit(live_bytes, shared.database().rows(), last_copy);
-        if retry_at.map_or(file_bytes > limit, |at| began >= at) {
+        let before = observe(shared);
+        if schedule.is_due(before) {
+            let Size {
+                file_bytes,
+                live_bytes,
+                ..
+            } = before.size;
             match run(shared) {
                 Ok(()) => {
-                    retry_at = None;
-                    last_copy = measure(shared);
-                    let (copy_bytes, _) = last_copy;
-                    let took_ms = began.elapsed().as_millis();
-                    tracing::info!(file_bytes, copy_bytes, took_ms, "store rewritten");
+                    let copy = measure(shared);
+                    schedule.succeeded(copy);
+                    let took_ms = before.at.elapsed().as_millis();
+                    tracing::info!(
+                        file_bytes,
+                        copy_bytes = copy.file_bytes,
+                        took_ms,
+                        "store rewritten"
+                    );
                 }
                 Err(Error::Closed) => return,
                 Err(error) => {
                     tracing::warn!(%error, file_bytes, live_bytes, "the store could not be rewritten, and keeps its size until a later attempt");
                     shared.usage.lock().rewrites_failed += 1;
-                    retry_at = Some(Instant::now() + RETRY_AFTER + began.elapsed() * 10);
+                    schedule.failed(before, before.at.elapsed());
                 }
             }
         }
@@ -77,21 +75,38 @@ pub(super) fn whenever_due(shared: &Shared) {
     }
 }
 
-/// The longest file that is not rewritten. If the last copy was longer than expected, so is the next, unless the live bytes have fallen.
-fn limit(live_bytes: u64, rows: u64, (copy_bytes, copied_live_bytes): (u64, u64)) -> u64 {
-    let left = (live_bytes as f64 / copied_live_bytes.max(1) as f64).min(1.0);
-    let observed = (copy_bytes as f64 * left * 1.25) as u64;
-    SLACK_BYTES + observed.max(LIVE_FACTOR * live_bytes + ROW_BYTES * rows)
+fn observe(shared: &Shared) -> Observed {
+    let size = measure(shared);
+    let earmark = shared.earmark.lock();
+    let is_short = earmark
+        .as_ref()
+        .is_some_and(|it| it.free_space().space() != Space::Ok);
+    drop(earmark);
+    Observed {
+        at: Instant::now(),
+        size,
+        free_bytes: free_bytes(shared).unwrap_or(0),
+        is_short,
+    }
 }
 
-/// The length of the file, and the live bytes.
-fn measure(shared: &Shared) -> (u64, u64) {
+/// Brings the store's usage and its earmark up to date.
+pub(super) fn measure(shared: &Shared) -> Size {
     let database = shared.database();
-    let file_bytes = database.room.file_bytes().unwrap_or(0);
-    let live_bytes = database.live_bytes();
+    // Under the lock, no older measurement can replace this one.
     let mut usage = shared.usage.lock();
-    (usage.file_bytes, usage.live_bytes) = (file_bytes, live_bytes);
-    (file_bytes, live_bytes)
+    let size = Size {
+        file_bytes: database.room.file_bytes().unwrap_or(0),
+        live_bytes: database.live_bytes(),
+        rows: database.rows(),
+    };
+    (usage.file_bytes, usage.live_bytes) = (size.file_bytes, size.live_bytes);
+    if let Some(earmark) = &mut *shared.earmark.lock() {
+        // A running rewrite has already taken a part of its space.
+        let taken = shared.copied_bytes.load(Ordering::Relaxed);
+        earmark.set(size.copy_bytes().saturating_sub(taken));
+    }
+    size
 }
 
 /// Rewrites the store once.
@@ -99,12 +114,13 @@ pub(super) fn run(shared: &Shared) -> Result<(), Error> {
     let _rewriting = shared.rewriting.lock();
     clean_up(shared)?;
     shared.directories.check_movable()?;
-    check_space(shared, COPY_FACTOR * shared.database().live_bytes())?;
+    check_space(shared, measure(shared).least_copy_bytes())?;
     let began = Instant::now();
     let abandoned = shared.abandoned.lock().clone();
     let (to_copy, changes) = sync_channel(QUEUED_MAX);
     let rewritten = Rewrite { shared, changes }.run(to_copy);
     let cleaned_up = clean_up(shared);
+    shared.copied_bytes.store(0, Ordering::Relaxed);
     shared.usage.lock().rewrite_time += began.elapsed();
     rewritten.and(cleaned_up)?;
     // A range that was abandoned meanwhile may have been copied.
@@ -123,9 +139,7 @@ fn clean_up(shared: &Shared) -> Result<(), Error> {
 /// Fails unless the disk can take `bytes` more.
 fn check_space(shared: &Shared, bytes: u64) -> Result<(), Error> {
     let dir = &shared.directories.current;
-    let free = RealDisk
-        .free_bytes(dir)
-        .map_err(Error::io("inspect", dir))?;
+    let free = free_bytes(shared)?;
     if free >= bytes + LEFT_BYTES {
         return Ok(());
     }
@@ -133,6 +147,11 @@ fn check_space(shared: &Shared, bytes: u64) -> Result<(), Error> {
     let why = format!("it needs {needed} MiB, and the disk has {free} MiB; free some space");
     let full = io::Error::new(io::ErrorKind::StorageFull, why);
     Err(Error::io("rewrite", dir)(full))
+}
+
+fn free_bytes(shared: &Shared) -> Result<u64, Error> {
+    let dir = &shared.directories.current;
+    RealDisk.free_bytes(dir).map_err(Error::io("inspect", dir))
 }
 
 struct Rewrite<'a> {
@@ -215,7 +234,7 @@ impl<'a> Rewrite<'a> {
             if batch.is_empty() {
                 return Ok(());
             }
-            self.check()?;
+            self.check(copy)?;
             copy.apply(name, &batch)?;
             ahead = ahead.saturating_add_unsigned(bytes);
             while ahead > 0
@@ -242,7 +261,7 @@ impl<'a> Rewrite<'a> {
     ) -> Result<MutexGuard<'a, Option<SyncSender<Change>>>, Error> {
         let _closed = self.shared.turnstile.lock();
         loop {
-            self.check()?;
+            self.check(copy)?;
             let Some(held) = self.shared.changing.try_lock_for(Duration::from_millis(50)) else {
                 // One free slot lets the holder finish.
                 self.changes.try_recv().map_or(Ok(()), |it| it.make(copy))?;
@@ -254,7 +273,11 @@ impl<'a> Rewrite<'a> {
     }
 
     /// Keeps the usage current, and fails if the rewrite has to end early.
-    fn check(&self) -> Result<(), Error> {
+    fn check(&self, copy: &Database) -> Result<(), Error> {
+        let copied_bytes = copy.room.file_bytes()?;
+        self.shared
+            .copied_bytes
+            .store(copied_bytes, Ordering::Relaxed);
         measure(self.shared);
         if self.shared.is_closing.load(Ordering::Acquire) {
             return Err(Error::Closed);
@@ -289,30 +312,44 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::{KeyValue as _, SledStore};
-
-    /// Rows, live bytes and the length of their copy, as measured with keys and values of 8 and 0, 40 and 20, and 20 and 2,000 bytes.
-    const COPIES: [(u64, u64, u64); 3] = [
-        (600_000, 14_400_000, 58_720_256),
-        (400_000, 30_400_000, 83_886_080),
-        (40_000, 81_440_000, 159_383_551),
-    ];
+    use crate::{KeyValue as _, Log, Options, SledStore};
 
     #[test]
-    fn a_fresh_copy_is_not_due_again_even_after_a_restart() {
-        for (rows, live_bytes, copy_bytes) in COPIES.map(|(a, b, c)| (a * 100, b * 100, c * 100)) {
-            let limit = limit(live_bytes, rows, (0, 0));
-            assert!(
-                (copy_bytes * 5 / 4..copy_bytes * 2).contains(&limit),
-                "{rows} rows: {limit}"
-            );
-        }
-    }
-
-    #[test]
-    fn a_copy_that_frees_nothing_is_not_repeated_until_rows_are_deleted() {
-        let copy = (1000 << 20, 50 << 20);
-        assert!(limit(50 << 20, 1, copy) > copy.0 && limit(5 << 20, 1, copy) < copy.0 / 4);
+    fn the_space_for_a_rewrite_is_earmarked_as_long_as_the_rows_exist() {
+        let home = tempfile::tempdir().unwrap();
+        let options = Options {
+            segment_bytes: 64 << 10,
+            soft_free_bytes: 0,
+            ..Options::default()
+        };
+        let (log, _) = Log::open(home.path().join("log"), options, RealDisk).unwrap();
+        let threshold = || log.free_space().threshold_bytes();
+        let open = || {
+            let store = SledStore::open(home.path().join("db"), 1 << 20).unwrap();
+            store.share_disk_with(&log).unwrap();
+            store
+        };
+        let await_threshold = |bytes| {
+            let deadline = Instant::now() + Duration::from_secs(60);
+            while threshold() != bytes {
+                assert!(Instant::now() < deadline, "{}", threshold());
+                thread::sleep(Duration::from_millis(10));
+            }
+        };
+        let store = open();
+        let mut batch = Batch::default();
+        batch.put("name", vec![7; 9980]);
+        store.tree("one").unwrap().apply(batch).unwrap();
+        store.flush().unwrap();
+        await_threshold(20_064);
+        store.rewrite().unwrap();
+        await_threshold(20_064);
+        drop(store);
+        assert_eq!(threshold(), 0);
+        let store = open();
+        assert_eq!(threshold(), 20_064);
+        store.drop_tree("one").unwrap();
+        await_threshold(0);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 use super::*;
 use crate::disk::SimulatedDisk;
 use crate::log::tests::{append, entry, small, wait};
-use crate::{GroupId, Log, Purged};
+use crate::{GroupId, Log, Purged, Space};
 
 #[test]
 fn a_segment_is_filled_with_fewer_syncs_while_no_spare_is_ready() {
@@ -76,6 +76,39 @@ fn the_files_of_a_large_purge_are_reused_and_yield_to_a_disk_that_fills_up() {
     disk.set_capacity(used + left);
     until("the surplus shrinks", || count_free(&disk, "/log") <= 6);
     assert_eq!(log.space(), Space::Ok);
+}
+
+#[test]
+fn no_file_waits_for_reuse_while_space_is_tight() {
+    let disk = SimulatedDisk::new(1 << 30);
+    let (log, _) = Log::open("/log", small(), disk.clone()).expect("a log");
+    let group = GroupId(1);
+    (1..=10).for_each(|index| append(&log, group, vec![entry(index, 1, &vec![0; 40_000])]));
+    until("the spares are ready", || log.metrics().spare_segments == 2);
+    purge(&log, group, 10);
+    until("the files are kept", || count_free(&disk, "/log") > 2);
+    let mut earmark = log.free_space().earmark_checkpoint();
+    earmark.set(600 << 20);
+    until("the files are deleted", || count_free(&disk, "/log") == 0);
+    assert_eq!(log.space(), Space::Ok);
+    assert_eq!(log.metrics().spare_segments, 2);
+}
+
+#[test]
+fn messages_are_refused_while_the_log_can_still_be_copied() {
+    let disk = SimulatedDisk::new(small().soft_free_bytes + (4 << 20));
+    let open = || Log::open("/log", small(), disk.clone()).expect("a log").0;
+    let log = open();
+    let group = GroupId(1);
+    // The entries take 2.5 MiB of segments, and leave less than their own 1.5 MiB.
+    (1..=40).for_each(|index| append(&log, group, vec![entry(index, 1, &vec![0; 40_000])]));
+    until("the log is short", || log.space() == Space::Soft);
+    assert!(log.free_space().bytes() > small().soft_free_bytes);
+    drop(log);
+    let log = open();
+    until("a restart changes nothing", || log.space() == Space::Soft);
+    purge(&log, group, 40);
+    until("the purge helps", || log.space() == Space::Ok);
 }
 
 #[test]
