@@ -71,6 +71,8 @@ crate::description::declare! {
     RETAINED_REPLACED_TOTAL: Counter = "magpie_retained_replaced_total";
     /// Waits for pending retained messages that were abandoned because a node, link or partition was slow or failed.
     RETAINED_WAITS_FAILED_TOTAL: Counter = "magpie_retained_waits_failed_total";
+    /// Topics about which the partitions that this node leads have asked a partition whether its sessions still need their messages.
+    RETENTION_QUERY_TOPICS_TOTAL: Counter = "magpie_retention_query_topics_total";
     /// Entries in the routing table for direct messages.
     ROUTES: Gauge = "magpie_routes";
     /// Topic filters of this node that were refused because the cluster's routing table is full.

@@ -157,7 +157,7 @@ impl Queued {
                 asking: self.partitions.asking(),
                 partitions: self.partitions.count(),
                 awaits_reports: false,
-                sessionless: None,
+                known: None,
                 ignored: &[],
             };
             let topics = index.heaviest_topics(None, LISTED_TOPICS_MAX).await.ok()?;

@@ -12,8 +12,9 @@ use magpie_clock::Clock;
 use magpie_raft::{RaftGroup, RawAccess};
 use magpie_state::PartitionId;
 use magpie_state::control::ControlState;
+use magpie_state::partition::{LowestNeed, NeedsByFilter};
 use magpie_task::OpaqueArc;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -45,10 +46,14 @@ struct LocalReplicas {
 /// the replica, so a lookup never returns that of a predecessor.
 pub type Extension = Arc<dyn Any + Send + Sync>;
 
+/// The needs of a replica's sessions that earlier queries have found, by the asking partition.
+pub type KeptNeeds = Arc<Mutex<HashMap<PartitionId, NeedsByFilter<LowestNeed>>>>;
+
 /// A replica of a partition on this node.
 struct Replica {
     group: Partition,
     index: Arc<PartitionIndex>,
+    needs: KeptNeeds,
     extension: Extension,
     /// Whether it has applied everything committed before it started. Until then it may be empty, as it is while it receives a snapshot.
     has_caught_up: bool,
@@ -140,6 +145,12 @@ impl Groups {
         let partitions = self.inner.partitions.read();
         let replica = partitions.get(&partition)?;
         (!replica.group.is_stopped()).then(|| Arc::clone(&replica.index))
+    }
+
+    /// The [`KeptNeeds`] of the local replica of a partition.
+    pub fn needs(&self, partition: PartitionId) -> Option<KeptNeeds> {
+        let partitions = self.inner.partitions.read();
+        Some(Arc::clone(&partitions.get(&partition)?.needs))
     }
 
     /// The [`Extension`] of a partition, if the local replica is [`current`](Self::current).
@@ -235,6 +246,7 @@ impl Groups {
         let replica = Replica {
             group,
             index,
+            needs: KeptNeeds::default(),
             extension,
             has_caught_up: false,
         };

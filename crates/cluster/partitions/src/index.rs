@@ -47,7 +47,7 @@ pub use repair::LocalCopy;
 pub use spans::Span;
 pub use topic_index::KeptTopics;
 pub use topic_index::{Waiting, WaitingFor};
-use topics::Publisher;
+use topics::{Age, Publisher};
 
 /// Records of one answer to a question for positions, in bytes.
 const AT_BYTES: usize = 1 << 20;
@@ -108,6 +108,10 @@ pub struct IndexSize {
     pub topics: u64,
     /// Bytes of memory, about.
     pub memory: u64,
+    /// No kept message is above this position.
+    pub newest_kept: Position,
+    /// No message is above this position.
+    pub newest: Position,
 }
 
 impl PartitionIndex {
@@ -316,6 +320,8 @@ impl PartitionIndex {
             kept_bytes: index.kept_bytes(),
             topics: index.topic_count() as u64,
             memory: index.memory() as u64,
+            newest_kept: index.newest(Age::Kept),
+            newest: index.newest(Age::Kept).max(index.newest(Age::Young)),
         }
     }
 }

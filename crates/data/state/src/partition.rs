@@ -74,7 +74,9 @@ pub use restore::split::Split;
 pub use rows::digest::Digest;
 pub use sessions::stored::{SessionSummary, StoredSession};
 pub use sessions::{
-    Loss, NewestMessage, QueuedMessage, Recipient, Recipients, Sessions, TICK_MS_MAX,
+    FilterShape, FilterSummary, HashedTopic, InflightSearch, Loss, LowestNeed, Need, NeedsByFilter,
+    NeedsRevision, NewestMessage, QueuedMessage, Recipient, Recipients, Sessions, TICK_MS_MAX,
+    Tally,
 };
 pub use share_groups::{Assigned, ShareGroup, ShareGroups, ShareMember, ShareMemberId};
 

@@ -152,10 +152,7 @@ fn bytes_each(name: &str, filter_of: impl Fn(u32) -> String) -> usize {
     );
     assert_eq!(phones.state.sessions().count(), SESSIONS as usize);
     let topic = TopicName::try_from("chat/u/0000000007/inbox").unwrap();
-    assert_eq!(
-        phones.state.sessions().needed_above(PartitionId(3), &topic),
-        Some(Position::end_of(9))
-    );
+    assert!(phones.state.sessions().queues(&topic));
     each
 }
 

@@ -111,7 +111,7 @@ impl Eraser {
             partitions,
             // Acknowledged messages go as well: a push event among them may quote an erased one.
             awaits_reports: due_since.elapsed() < REPORTED_WITHIN,
-            sessionless: None,
+            known: None,
             ignored: &[],
         };
         // The state can be ahead of the applied index, up to which the topic index is complete.

@@ -124,7 +124,7 @@ impl Inspector {
             let topic = topic.clone();
             let found = self.scan(partitions, move |partition, group| {
                 let mut page = Page::new(after.as_ref(), limit);
-                away(group, of_topic, &topic, &mut page);
+                away(group, &topic, &mut page);
                 if partition == of_topic {
                     page.add(group.with_state(|state| away_in_groups(state, &topic)));
                 }
@@ -250,9 +250,9 @@ impl<'a> Page<'a> {
     }
 }
 
-fn away(group: &Partition, of_topic: PartitionId, topic: &TopicName, page: &mut Page<'_>) {
+fn away(group: &Partition, topic: &TopicName, page: &mut Page<'_>) {
     // Avoids the scan in the common case: most topics have no subscriber in most partitions.
-    if group.with_state(|state| state.sessions().needed_above(of_topic, topic).is_none()) {
+    if !group.with_state(|state| state.sessions().queues(topic)) {
         return;
     }
     for (client, session) in away_sessions(group) {

@@ -3,8 +3,8 @@
 use magpie_access::{Limits, Snapshot, User};
 use magpie_codec::TopicName;
 use magpie_partitions::index::Span;
-use magpie_state::partition::Sessions;
-use magpie_state::{PartitionId, Position};
+use magpie_state::Position;
+use magpie_state::partition::{Need, Tally};
 
 /// Two claims suffice to tell the messages that only one user needs from shared ones.
 const EARLIEST_MAX: usize = 2;
@@ -26,20 +26,15 @@ pub(super) struct Holder {
 pub(super) struct Claims(pub(super) Vec<(Position, Holder)>);
 
 impl Claims {
-    /// The claims of `sessions` to a topic of `partition`.
-    pub(super) fn of(
-        sessions: &Sessions,
-        access: &Snapshot,
-        partition: PartitionId,
-        topic: &TopicName,
-    ) -> Self {
+    /// Adds the claim of one subscription.
+    pub(super) fn add_need(&mut self, need: &Need<'_>, access: &Snapshot) {
         let is_backend = |user: &User| user.is_superuser || user.limits == Limits::EXEMPT;
-        let mut claims = Self::default();
-        sessions.for_each_need(partition, topic, |user, above| {
-            let user = user.unwrap_or_default();
-            claims.add(above, user, access.user(user).is_some_and(is_backend));
-        });
-        claims
+        let user = need.user().unwrap_or_default();
+        self.add(
+            need.above(),
+            user,
+            access.user(user).is_some_and(is_backend),
+        );
     }
 
     pub(super) fn add(&mut self, above: Position, user: &str, is_backend: bool) {
@@ -74,6 +69,14 @@ impl Claims {
             (holders, span)
         };
         (0..=self.0.len()).map(span).collect()
+    }
+}
+
+impl Tally for Claims {
+    fn merge(&mut self, other: &Self) {
+        for (above, holder) in &other.0 {
+            self.add(*above, &holder.user, holder.is_backend);
+        }
     }
 }
 

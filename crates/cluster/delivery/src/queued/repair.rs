@@ -136,7 +136,7 @@ impl Retention {
             asking: self.partitions.asking(),
             partitions,
             awaits_reports: false,
-            sessionless: None,
+            known: None,
             ignored: &[],
         };
         sweep(partition, group, index, &query, &mut None, usize::MAX).await?;

@@ -7,7 +7,7 @@
 //! ```
 //! When the young part exceeds its size or age, the leader queries which of its oldest messages are still needed
 //! ([`crate::queued::undelivered`]), once for all replicas, and proposes a `Trim` that lists them. Each replica copies them from its own
-//! log at its next checkpoint, and purges its log only when that checkpoint is on disk. A continuous [sweep](super::sweep) queries the kept messages again
+//! log at its next checkpoint, and purges its log only when that checkpoint is on disk. A [sweep](super::sweep) queries the kept messages again
 //! and deletes those that are no longer needed.
 //!
 //! A partition that does not respond is assumed to need everything. Nothing is trimmed then, and the log grows up to `message_hold_bytes`.
@@ -17,7 +17,6 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use magpie_codec::TopicName;
 use magpie_control::{ControlGroup, Members};
 use magpie_failpoint::Size;
 use magpie_metrics::{Gauge, Metric};
@@ -34,8 +33,8 @@ use tokio_util::sync::CancellationToken;
 use super::eviction::{self, Eviction};
 use super::retention_rules;
 use super::stuck_log::StuckLog;
-use super::sweep::sweep;
-use crate::queued::undelivered::{Sessionless, Undelivered, UndeliveredQuery};
+use super::sweep::Passes;
+use crate::queued::undelivered::{KnownSessions, Undelivered, UndeliveredQuery};
 
 /// The number of rounds per `log_retain`.
 const ROUNDS_PER_RETENTION: u32 = 8;
@@ -79,11 +78,10 @@ pub(crate) struct Retention {
 
 /// The state that a leader carries between rounds.
 struct Round {
-    /// The current sweep has checked the topics up to this one.
-    swept: Option<TopicName>,
+    passes: Passes,
     /// Whether the log's growth has started the current round ahead of its time.
     is_for_growth: bool,
-    sessionless: Sessionless,
+    known: KnownSessions,
     stuck_log: StuckLog,
     sizes: LeaderGauges,
 }
@@ -156,9 +154,9 @@ impl Retention {
     async fn lead(self, partition: PartitionId, group: Partition) {
         eviction::begin_to_count(partition);
         let mut round = Round {
-            swept: None,
+            passes: Passes::default(),
             is_for_growth: false,
-            sessionless: Sessionless::default(),
+            known: KnownSessions::default(),
             stuck_log: StuckLog::default(),
             sizes: LeaderGauges::new(partition, &SIZES),
         };
@@ -227,7 +225,7 @@ impl Retention {
             asking: self.partitions.asking(),
             partitions,
             awaits_reports: false,
-            sessionless: Some(&round.sessionless),
+            known: Some(&round.known),
             ignored: &[],
         };
         let mut settled = {
@@ -263,17 +261,13 @@ impl Retention {
         if retention_rules::exceeds_bytes(&self.partitions.config, &index, partition, partitions)
             .await?
         {
-            (round.swept, batches) = (None, usize::MAX);
+            round.passes = Passes::default();
+            batches = usize::MAX;
         }
-        let swept = sweep(
-            partition,
-            group,
-            &index,
-            &undelivered_query,
-            &mut round.swept,
-            batches,
-        )
-        .await;
+        let swept = round
+            .passes
+            .advance(partition, group, &index, &undelivered_query, batches)
+            .await;
         let evictor = Eviction {
             partition,
             partitions,

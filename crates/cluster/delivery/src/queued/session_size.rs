@@ -2,10 +2,12 @@
 //!
 //! Each partition is queried on the local replica, or else on its leader. This module deletes nothing; `session_limit` proposes the result.
 
+use std::collections::HashMap;
 use std::io;
 use std::time::Duration;
 
 use futures::future::join_all;
+use magpie_codec::TopicFilter;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::index::{Cut, PartitionIndex, QueueSize, WaitingFor};
 use magpie_partitions::proto;
@@ -21,6 +23,8 @@ use tonic::Status;
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 /// The most filters in one query.
 const FILTERS_MAX: usize = 65_536;
+/// [`WithinLimit`] is cleared when it has this many bytes of filters and positions.
+const WITHIN_BYTES_MAX: usize = 256 << 10;
 
 /// Queries the partitions for the size of a session's queue.
 pub(crate) struct SessionSizeQuery<'a> {
@@ -36,33 +40,91 @@ pub(crate) struct Excess {
     pub(crate) weight: QueueSize,
 }
 
+/// The messages that one partition holds for all sessions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Held {
+    /// `u64::MAX` if the partition does not tell.
+    pub(crate) bytes: u64,
+    /// No message is above this position; `None` if the partition does not tell.
+    pub(crate) newest: Option<Position>,
+}
+
+/// The queues that one round has found within the limit. A queue with the same filters that begins
+/// no earlier is within it too, so many sessions with one wide filter need few measurements.
+#[derive(Default)]
+pub(crate) struct WithinLimit {
+    /// For the filters of a session, where each one's queue begins in each of its partitions.
+    starts: HashMap<Vec<TopicFilter>, Vec<Position>>,
+    bytes: usize,
+}
+
+type Queues = [(PartitionId, WaitingFor)];
+
+impl WithinLimit {
+    fn contains(&self, session: &StoredSession, queues: &Queues) -> bool {
+        let known = self.starts.get(&filters(session));
+        known.is_some_and(|known| starts(queues).zip(known).all(|(own, known)| own >= *known))
+    }
+
+    fn insert(&mut self, session: &StoredSession, queues: &Queues) {
+        let filters = filters(session);
+        // Exact filters are cheap to measure. Messages that are done may be queued for others.
+        if filters.iter().all(TopicFilter::is_exact)
+            || queues.iter().any(|(_, it)| !it.done.is_empty())
+        {
+            return;
+        }
+        if self.bytes >= WITHIN_BYTES_MAX {
+            *self = Self::default();
+        }
+        let starts = Vec::from_iter(starts(queues));
+        let texts: usize = filters.iter().map(|it| it.as_str().len()).sum();
+        self.bytes += texts + size_of_val(&*filters) + size_of_val(&*starts);
+        self.starts.insert(filters, starts);
+    }
+}
+
+fn filters(session: &StoredSession) -> Vec<TopicFilter> {
+    session.queueing().map(|it| it.filter.clone()).collect()
+}
+
+fn starts(queues: &Queues) -> impl Iterator<Item = Position> {
+    let queues = queues.iter().map(|(_, it)| it);
+    queues.flat_map(|of| of.filters.iter().map(|(_, since)| of.floor.max(*since)))
+}
+
 impl SessionSizeQuery<'_> {
-    /// The bytes of messages in each partition; `u64::MAX` for one that does not tell.
-    pub(crate) async fn held(&self) -> Vec<u64> {
+    /// The messages in each partition.
+    pub(crate) async fn held(&self) -> Vec<Held> {
         let sizes = (0..self.partitions)
             .map(PartitionId)
             .map(async |partition| {
                 if let Some(index) = self.asking.groups.index(partition) {
-                    return held_bytes(&index);
+                    return held_in(&index);
                 }
                 let question = proto::WeighRequest {
                     partition: partition.0.into(),
                     ..Default::default()
                 };
                 let reply = self.asking.leader(partition, question, ANSWER_WITHIN).await;
-                reply.and_then(|it| it.held_bytes).unwrap_or(u64::MAX)
+                let reply = reply.unwrap_or_default();
+                Held {
+                    bytes: reply.held_bytes.unwrap_or(u64::MAX),
+                    newest: reply.newest.map(Position),
+                }
             });
         join_all(Vec::from_iter(sizes)).await
     }
 
     /// Selects the oldest messages above `limit` bytes, plus a margin so that the session does not exceed it again at once. Positions of
-    /// different partitions are not comparable, so each partition loses in proportion to its queue. Returns `None` if the session is
-    /// within the limit or a partition does not respond. `held` is the result of [`held`](Self::held).
+    /// different partitions are not comparable, so each partition loses in proportion to its queue. The excess is empty if the session is
+    /// within the limit. Returns `None` if a partition does not respond. `held` is the result of [`held`](Self::held).
     pub(crate) async fn excess(
         &self,
         session: &StoredSession,
-        held: &[u64],
+        held: &[Held],
         limit: u64,
+        within: &mut WithinLimit,
     ) -> Option<Excess> {
         let all = (0..self.partitions).map(PartitionId);
         let questions: Vec<_> = all
@@ -72,12 +134,20 @@ impl SessionSizeQuery<'_> {
             .collect();
         let sizes = questions
             .iter()
-            .map(|(partition, _)| held[usize::from(partition.0)]);
-        if sizes.fold(0, u64::saturating_add) <= limit {
-            return None;
+            .map(|(partition, _)| held[usize::from(partition.0)].bytes);
+        if sizes.fold(0, u64::saturating_add) <= limit || within.contains(session, &questions) {
+            return Some(Excess::default());
         }
+        let excess = self.measure(&questions, limit).await?;
+        if excess.upto.is_empty() {
+            within.insert(session, &questions);
+        }
+        Some(excess)
+    }
+
+    async fn measure(&self, questions: &Queues, limit: u64) -> Option<Excess> {
         let mut bound = 0;
-        for (partition, of) in &questions {
+        for (partition, of) in questions {
             bound += self
                 .ask(*partition, of, Measure::Topics, 0)
                 .await?
@@ -85,16 +155,16 @@ impl SessionSizeQuery<'_> {
                 .bytes;
         }
         if bound <= limit {
-            return None;
+            return Some(Excess::default());
         }
         let mut weights = Vec::with_capacity(questions.len());
-        for (partition, of) in &questions {
+        for (partition, of) in questions {
             let weight = self.ask(*partition, of, Measure::Exact, 0).await?.weight;
             weights.push(weight.bytes);
         }
         let total: u64 = weights.iter().sum();
         if total <= limit {
-            return None;
+            return Some(Excess::default());
         }
         let surplus = u128::from(total - limit + limit / 16);
         let mut excess = Excess::default();
@@ -180,9 +250,12 @@ pub(super) fn queue_in(
     })
 }
 
-fn held_bytes(index: &PartitionIndex) -> u64 {
+fn held_in(index: &PartitionIndex) -> Held {
     let size = index.size();
-    size.kept_bytes + size.young_bytes
+    Held {
+        bytes: size.kept_bytes + size.young_bytes,
+        newest: Some(size.newest),
+    }
 }
 
 async fn weigh(
@@ -224,10 +297,12 @@ async fn serve(groups: &Groups, request: proto::WeighRequest) -> Result<proto::W
     };
     let cut = weigh(&index, &of, measure, request.bytes).await;
     let cut = cut.map_err(unavailable)?;
+    let held = held_in(&index);
     Ok(proto::WeighReply {
         messages: cut.weight.messages,
         bytes: cut.weight.bytes,
         upto: cut.upto.0,
-        held_bytes: Some(held_bytes(&index)),
+        held_bytes: Some(held.bytes),
+        newest: held.newest.map(|it| it.0),
     })
 }

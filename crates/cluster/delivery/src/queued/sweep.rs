@@ -1,6 +1,7 @@
 //! Deletes the kept messages that no session needs any more. Runs on the partition leader.
 //!
 //! It asks about each topic once, and then visits only the messages that it deletes. So a pass takes no longer with a larger backlog.
+//! Retention begins no further pass while nothing has changed since the last one began.
 
 use magpie_codec::TopicName;
 use magpie_failpoint::Size;
@@ -9,12 +10,53 @@ use magpie_partitions::replica_task::{Partition, propose};
 use magpie_state::partition::PartitionCommand;
 use magpie_state::{PartitionId, Position};
 
-use super::undelivered::UndeliveredQuery;
+use super::undelivered::{Revisions, UndeliveredQuery};
 
 /// The most topics in one batch.
 const TOPICS_MAX: Size<usize> = Size::new(8192, "trim", 2);
 /// The most messages that one command deletes.
 const MESSAGES_MAX: Size<usize> = Size::new(32_768, "trim", 10);
+
+/// The passes of retention in one term. Each may take many rounds.
+#[derive(Default)]
+pub(super) struct Passes {
+    /// The current pass has checked the topics up to this one.
+    swept: Option<TopicName>,
+    /// The revisions before the current pass, or before the last one if that is complete.
+    began_at: Option<Revisions>,
+}
+
+impl Passes {
+    /// Continues the current pass with at most `batches`, or begins one if it may find something.
+    pub(super) async fn advance(
+        &mut self,
+        partition: PartitionId,
+        group: &Partition,
+        index: &PartitionIndex,
+        query: &UndeliveredQuery<'_>,
+        batches: usize,
+    ) -> Option<()> {
+        // A failure leaves no revisions behind, so that another pass follows.
+        let mut began_at = self.began_at.take();
+        if self.swept.is_none() {
+            // The index follows the log only when it is read.
+            if index.kept_bytes_of(None).await.ok()? == 0 {
+                return Some(());
+            }
+            let upto = index.size().newest_kept;
+            let now = query.revisions(partition, group, upto).await?;
+            if began_at.is_some_and(|it| now.are_unchanged_since(&it)) {
+                magpie_failpoint::case!("a sweep is skipped");
+                self.began_at = Some(now);
+                return Some(());
+            }
+            began_at = Some(now);
+        }
+        sweep(partition, group, index, query, &mut self.swept, batches).await?;
+        self.began_at = began_at;
+        Some(())
+    }
+}
 
 /// Checks at most `batches` of the topics after `swept`, which is `None` at the start and at the end of a pass.
 pub async fn sweep(

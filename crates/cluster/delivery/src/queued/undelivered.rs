@@ -1,22 +1,29 @@
 //! Determines which messages are still needed, by querying the partitions that hold the sessions.
 //!
 //! Retention calls this before it trims the log or deletes kept messages. This module changes no state.
+//! A partition is asked only about the topics that the summary of its filters matches (ADR 96).
+
+mod known;
+mod serve;
 
 use std::collections::HashMap;
 use std::time::Duration;
 
+use futures::future::join_all;
 use magpie_codec::TopicName;
-use magpie_partitions::groups::Groups;
+use magpie_failpoint::Size;
 use magpie_partitions::proto;
-use magpie_partitions::query::{QueryContext, no_replica, partition_id, replica, unavailable};
+use magpie_partitions::query::QueryContext;
 use magpie_raft::RaftGroup;
-use magpie_state::partition::PartitionState;
+use magpie_state::partition::{FilterSummary, HashedTopic, PartitionState};
 use magpie_state::{PartitionId, Position};
-use parking_lot::Mutex;
-use tonic::Status;
 
+pub use self::known::KnownSessions;
+use self::known::summary_of;
 use super::claims::Claims;
 
+/// The topics that are matched against the share groups before other tasks may run.
+const SHARE_STEP: Size<usize> = Size::new(128, "trim", 2);
 /// The most bytes of Topic Names in one query.
 const TOPIC_BYTES_MAX: usize = 1 << 20;
 /// The most topics in one query.
@@ -36,22 +43,33 @@ pub struct UndeliveredQuery<'a> {
     /// Whether the query fails while a node has yet to report how far its clients have acknowledged the messages.
     pub awaits_reports: bool,
     /// Spares queries to a caller that asks about one partition repeatedly.
-    pub sessionless: Option<&'a Sessionless>,
+    pub known: Option<&'a KnownSessions>,
     /// The partitions that are not asked. The caller flags their sessions before it drops a message.
     pub ignored: &'a [PartitionId],
 }
 
-/// The partitions that had no persistent session, each with the end of the asking partition's log
-/// before that reply. A later session is owed no message up to there.
-#[derive(Default)]
-pub struct Sessionless(Mutex<HashMap<u16, Position>>);
+/// While this stays the same, so do the answers about the messages up to one position.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Revisions {
+    upto: Position,
+    share_groups: u64,
+    pushed: Option<Position>,
+    /// The revision of each partition that was asked.
+    sessions: Vec<(u16, Option<u64>)>,
+}
 
-impl Sessionless {
-    fn needs_nothing(&self, sessions: u16, upto: Position) -> bool {
-        let is_known = self.0.lock().get(&sessions).is_some_and(|it| upto <= *it);
-        magpie_failpoint::case!("a partition without sessions is not asked", is_known);
-        is_known
+impl Revisions {
+    /// Whether nothing has changed since `earlier`. A node of release 0.7.0 does not tell.
+    pub(super) fn are_unchanged_since(&self, earlier: &Self) -> bool {
+        self == earlier && self.sessions.iter().all(|(_, it)| it.is_some())
     }
+}
+
+/// One reply of a partition.
+struct Answer {
+    /// For each topic of the request, its index in the caller's list.
+    topics: Vec<usize>,
+    reply: proto::NeededReply,
 }
 
 /// The messages of some topics that are still needed.
@@ -79,8 +97,14 @@ impl Undelivered {
     }
 
     /// Adds the messages that the share groups of the topics' own partition have not dispatched yet, or have in flight.
-    fn add_shares(&mut self, topics: &[TopicName], group: &RaftGroup<PartitionState>) {
-        for (known, topic) in self.above.iter_mut().zip(topics) {
+    async fn add_shares(&mut self, topics: &[TopicName], group: &RaftGroup<PartitionState>) {
+        if !has_share_groups(group) {
+            return;
+        }
+        for (count, (known, topic)) in (1..).zip(self.above.iter_mut().zip(topics)) {
+            if count % SHARE_STEP.get() == 0 {
+                tokio::task::yield_now().await;
+            }
             let above = group.with_state(|state| state.share_groups().needed_above(topic));
             if let Some(above) = above {
                 *known = Some(known.map_or(above, |known| known.min(above)));
@@ -108,9 +132,10 @@ impl Undelivered {
     }
 
     /// Merges one partition's reply: a message is needed if any partition needs it.
-    fn add(&mut self, from: usize, reply: &proto::NeededReply) {
-        for (known, above) in self.above[from..].iter_mut().zip(&reply.above) {
+    fn add(&mut self, Answer { topics, reply }: Answer) {
+        for (topic, above) in topics.into_iter().zip(&reply.above) {
             if *above != NOBODY {
+                let known = &mut self.above[topic];
                 let above = Position(*above);
                 *known = Some(known.map_or(above, |known| known.min(above)));
             }
@@ -135,17 +160,18 @@ impl UndeliveredQuery<'_> {
             ..Default::default()
         };
         let mut all = vec![Claims::default(); topics.len()];
-        let merge = |_, from: usize, reply: &proto::NeededReply| {
-            for claim in &reply.claims {
-                if let Some(claims) = all[from..].get_mut(claim.topic as usize) {
-                    claims.add(Position(claim.above), &claim.user, claim.is_backend);
+        let merge = |answer: Answer| {
+            for claim in &answer.reply.claims {
+                if let Some(topic) = answer.topics.get(claim.topic as usize) {
+                    all[*topic].add(Position(claim.above), &claim.user, claim.is_backend);
                 }
             }
         };
-        let asked = Vec::from_iter(0..self.partitions);
-        self.ask_leaders(&asked, request, topics, merge).await?;
+        let asked = self.concerned(group, None);
+        self.ask_leaders(group, &asked, &request, topics, merge)
+            .await?;
         let mut shared = Undelivered::nobody(topics.len());
-        shared.add_shares(topics, group);
+        shared.add_shares(topics, group).await;
         for (claims, above) in all.iter_mut().zip(shared.above) {
             if let Some(above) = above {
                 claims.add(above, "", true);
@@ -163,164 +189,227 @@ impl UndeliveredQuery<'_> {
         topics: &[TopicName],
         last: Option<Position>,
     ) -> Option<Undelivered> {
-        let committed = Position::end_of(group.applied());
-        let mut asked = Vec::from_iter(0..self.partitions);
-        // A share group assigns old messages to new sessions.
-        if let Some((known, last)) = self.sessionless.zip(last)
-            && group.with_state(|it| it.share_groups().generation()) == 0
-        {
-            asked.retain(|it| !known.needs_nothing(*it, last));
-        }
-        let pushed = group.with_state(|state| state.push_cursor().map(|it| it.after));
-        let pushed = pushed.filter(|it| Some(*it) < last);
-        let last = last.filter(|_| self.awaits_reports);
-        let mut needed = Undelivered::nobody(topics.len());
+        let asked = self.concerned(group, last);
         let request = proto::NeededRequest {
             partition: u32::from(partition.0),
-            reported_upto: last.map(|it| it.0),
-            pushed_upto: pushed.map(|it| it.0),
+            reported_upto: last.filter(|_| self.awaits_reports).map(|it| it.0),
+            pushed_upto: pushed_below(group, last).map(|it| it.0),
+            upto: last.map(|it| it.0),
             ..Default::default()
         };
-        let merge = |sessions, from, reply: &proto::NeededReply| {
-            needed.add(from, reply);
-            if let Some(known) = self.sessionless.filter(|_| reply.has_no_sessions) {
-                known.0.lock().insert(sessions, committed);
-            }
-        };
-        self.ask_leaders(&asked, request, topics, merge).await?;
-        if group.with_state(|it| it.share_groups().generation()) > 0 {
-            needed.add_shares(topics, group);
-        }
+        let mut needed = Undelivered::nobody(topics.len());
+        self.ask_leaders(group, &asked, &request, topics, |it| needed.add(it))
+            .await?;
+        needed.add_shares(topics, group).await;
         needed.inflight.sort_unstable();
         Some(needed)
     }
 
-    /// Sends `request` for batches of `topics`. `merge` gets each reply with its partition and the
-    /// index of its first topic.
+    /// Queries all partition leaders for the revisions of their needs for the messages of
+    /// `partition` up to `upto`. Returns `None` if one did not respond.
+    pub(super) async fn revisions(
+        &self,
+        partition: PartitionId,
+        group: &RaftGroup<PartitionState>,
+        upto: Position,
+    ) -> Option<Revisions> {
+        let asked = self.concerned(group, Some(upto));
+        self.check_outages(&asked)?;
+        let revisions = asked.iter().map(async |&sessions| {
+            let request = proto::NeededRequest {
+                sessions: u32::from(sessions),
+                partition: u32::from(partition.0),
+                upto: Some(upto.0),
+                wants_only_revision: true,
+                ..Default::default()
+            };
+            Some((
+                sessions,
+                self.send(group, sessions, request).await?.revision,
+            ))
+        });
+        let revisions = join_all(Vec::from_iter(revisions)).await;
+        Some(Revisions {
+            upto,
+            share_groups: group.with_state(|it| it.share_groups().needs_revision()),
+            pushed: pushed_below(group, Some(upto)),
+            sessions: revisions.into_iter().collect::<Option<_>>()?,
+        })
+    }
+
+    /// The partitions whose sessions may need a message up to `last`.
+    fn concerned(&self, group: &RaftGroup<PartitionState>, last: Option<Position>) -> Vec<u16> {
+        let mut asked = Vec::from_iter(0..self.partitions);
+        asked.retain(|it| !self.ignored.contains(&PartitionId(*it)));
+        // A share group assigns old messages to new sessions.
+        if let Some((known, last)) = self.known.zip(last)
+            && !has_share_groups(group)
+        {
+            asked.retain(|it| !known.needs_nothing(*it, last));
+        }
+        asked
+    }
+
+    /// Sends `request` to the `partitions` for batches of `topics`, and passes each reply to `merge`.
     async fn ask_leaders(
         &self,
+        group: &RaftGroup<PartitionState>,
         partitions: &[u16],
-        request: proto::NeededRequest,
+        request: &proto::NeededRequest,
         topics: &[TopicName],
-        mut merge: impl FnMut(u16, usize, &proto::NeededReply),
+        mut merge: impl FnMut(Answer),
     ) -> Option<()> {
-        let mut partitions = partitions.to_vec();
-        partitions.retain(|it| !self.ignored.contains(&PartitionId(*it)));
         let mut from = 0;
-        while from < topics.len() {
-            // The other partitions would search their sessions in vain.
-            let outages = &self.asking.leaders.outages;
-            outages
-                .check(partitions.iter().copied().map(PartitionId))
-                .ok()?;
+        while from < topics.len() && !partitions.is_empty() {
+            self.check_outages(partitions)?;
             let mut bytes = 0;
             let some = topics[from..].iter().take(TOPICS_MAX).take_while(|topic| {
                 bytes += topic.as_str().len() + 4;
                 bytes <= TOPIC_BYTES_MAX
             });
-            let some = &topics[from..from + some.count().max(1)];
+            let numbers = from..from + some.count().max(1);
+            from = numbers.end;
+            let batch = Vec::from_iter(numbers.map(|it| (it, HashedTopic::new(&topics[it]))));
             let asked = partitions.iter().map(|&sessions| {
-                let request = proto::NeededRequest {
-                    sessions: u32::from(sessions),
-                    topics: some.iter().map(|topic| topic.as_str().to_owned()).collect(),
-                    ..request
+                let send = move |numbers: &[usize]| {
+                    let names = numbers.iter().map(|it| topics[*it].as_str().to_owned());
+                    let request = proto::NeededRequest {
+                        sessions: u32::from(sessions),
+                        topics: names.collect(),
+                        ..*request
+                    };
+                    self.send(group, sessions, request)
                 };
-                self.asking
-                    .leader(PartitionId(sessions), request, ANSWER_WITHIN)
+                let guess = self.known.map(|it| it.summary(sessions));
+                ask_matching(&batch, guess.unwrap_or_default(), send)
             });
-            let replies = futures::future::join_all(Vec::from_iter(asked)).await;
-            for (sessions, reply) in partitions.iter().zip(replies) {
-                let reply = reply?;
-                if reply.is_pending || reply.above.len() != some.len() {
-                    return None;
-                }
-                merge(*sessions, from, &reply);
+            for answers in join_all(Vec::from_iter(asked)).await {
+                answers?.into_iter().for_each(&mut merge);
             }
-            from += some.len();
         }
         Some(())
     }
+
+    /// Fails if one of the `partitions` is unavailable. The others would search their sessions in vain.
+    fn check_outages(&self, partitions: &[u16]) -> Option<()> {
+        let partitions = partitions.iter().copied().map(PartitionId);
+        self.asking.leaders.outages.check(partitions).ok()
+    }
+
+    /// Sends one request to the leader of the partition `sessions`.
+    async fn send(
+        &self,
+        group: &RaftGroup<PartitionState>,
+        sessions: u16,
+        request: proto::NeededRequest,
+    ) -> Option<proto::NeededReply> {
+        let committed = Position::end_of(group.applied());
+        let count = request.topics.len();
+        magpie_metrics::RETENTION_QUERY_TOPICS_TOTAL.increment(count as u64);
+        let reply = self
+            .asking
+            .leader(PartitionId(sessions), request, ANSWER_WITHIN)
+            .await?;
+        if reply.is_pending || reply.above.len() != count {
+            return None;
+        }
+        if let Some(known) = self.known {
+            known.note(sessions, &reply, committed);
+        }
+        Some(reply)
+    }
 }
 
-magpie_partitions::query!(NeededRequest -> NeededReply: needed, serve);
-
-/// Serves the query for the sessions of a partition that this node leads.
+/// Asks one partition about those topics of `batch` that its sessions may need. `send` gets their
+/// numbers.
 ///
-/// The read is linearizable: it takes a read index after the query arrives, and waits until that is applied. A subscription that the reply
-/// misses therefore commits after the query, its SUBACK is sent later still, and it is owed no message committed before the query. Known
-/// subscriptions can only need fewer of these messages over time: floors and a subscription's `since` never decrease, even when a session
-/// is taken over or a node stops. The caller may therefore act on the reply at any later time.
-async fn serve(
-    groups: &Groups,
-    request: proto::NeededRequest,
-) -> Result<proto::NeededReply, Status> {
-    let sessions = partition_id(request.sessions)?;
-    let partition = partition_id(request.partition)?;
-    if request.topics.len() > TOPICS_MAX {
-        return Err(Status::invalid_argument("too many topics"));
+/// The first request has the topics that match the guessed `summary`. It is sent even if there are
+/// none, because the reply lists the messages in flight. A topic is withheld for good only if the
+/// summary in a reply does not match it.
+async fn ask_matching<F: Future<Output = Option<proto::NeededReply>>>(
+    batch: &[(usize, HashedTopic)],
+    mut summary: FilterSummary,
+    send: impl Fn(&[usize]) -> F,
+) -> Option<Vec<Answer>> {
+    let mut withheld = Vec::from_iter(batch);
+    let mut answers = Vec::new();
+    loop {
+        let matching = withheld.extract_if(.., |(_, topic)| summary.may_match(topic));
+        let topics = Vec::from_iter(matching.map(|(number, _)| *number));
+        if topics.is_empty() && !answers.is_empty() {
+            break;
+        }
+        let reply = send(&topics).await?;
+        let previous = std::mem::replace(&mut summary, summary_of(&reply));
+        answers.push(Answer { topics, reply });
+        if summary == previous {
+            break;
+        }
     }
-    let group = replica(groups, sessions)?;
-    group.catch_up().await.map_err(unavailable)?;
-    let mut above = Vec::with_capacity(request.topics.len());
-    let mut claims = Vec::new();
-    let access = if request.wants_claims {
-        let control = groups.control().ok_or_else(no_replica)?;
-        Some(control.with_state(|state| state.access().snapshot()))
-    } else {
-        None
-    };
-    for (number, topic) in (0..).zip(request.topics) {
-        let topic =
-            TopicName::try_from(topic).map_err(|_| Status::invalid_argument("not a topic name"))?;
-        if let Some(upto) = request.reported_upto
-            && group.with_state(|it| {
-                it.recipients()
-                    .awaits_progress(partition, &topic, Position(upto))
-            })
-        {
-            return Ok(proto::NeededReply {
-                is_pending: true,
+    magpie_failpoint::case!("a retention query leaves topics out", !withheld.is_empty());
+    magpie_failpoint::case!("a changed summary repeats a query", answers.len() > 1);
+    Some(answers)
+}
+
+/// Whether the partition has had a share group since this replica was loaded.
+fn has_share_groups(group: &RaftGroup<PartitionState>) -> bool {
+    group.with_state(|it| it.share_groups().generation()) > 0
+}
+
+/// The push cursor, if events are due for messages up to `last`.
+fn pushed_below(group: &RaftGroup<PartitionState>, last: Option<Position>) -> Option<Position> {
+    let pushed = group.with_state(|state| state.push_cursor().map(|it| it.after));
+    pushed.filter(|it| Some(*it) < last)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use futures::FutureExt as _;
+    use magpie_state::partition::FilterShape;
+
+    use super::known::encode_summary;
+    use super::*;
+
+    /// Matches the topics with one of these numbers of levels.
+    fn of_depths(depths: &[usize]) -> FilterSummary {
+        let shapes = depths.iter().map(|depth| FilterShape {
+            levels: vec![Vec::new(); *depth],
+            is_open: false,
+        });
+        FilterSummary(shapes.collect())
+    }
+
+    /// The requests about the topics 1 to 3, each with that many levels, if the guess and the
+    /// replies have these summaries.
+    fn requests(guess: &[usize], replies: &[Option<&[usize]>]) -> Vec<Vec<usize>> {
+        let topics = ["a", "a/b", "a/b/c"].map(|it| HashedTopic::new(&TopicName::from_static(it)));
+        let batch = Vec::from_iter((1..).zip(topics));
+        let replies = RefCell::new(replies.iter());
+        let send = |_: &[usize]| {
+            let reply = replies.borrow_mut().next().map(|it| proto::NeededReply {
+                summary: it.map(of_depths).map(encode_summary),
                 ..Default::default()
             });
-        }
-        // Releases the state lock between topics, because a topic with many sessions is slow to check.
-        let mut needed = group.with_state(|state| state.sessions().needed_above(partition, &topic));
-        // A replay discards live messages as acknowledged, but their push events are still due. The push cursor limits what it keeps.
-        if let Some(pushed) = request.pushed_upto.map(Position)
-            && let Some(needed) = needed.as_mut().filter(|it| **it > pushed)
-            && let Some(awaited) =
-                group.with_state(|it| it.recipients().replays_await_above(partition, &topic))
-        {
-            magpie_failpoint::case!(
-                "a trim keeps a replayed message for push",
-                awaited < *needed
-            );
-            *needed = awaited.clamp(pushed, *needed);
-        }
-        above.push(needed.map_or(NOBODY, |above| above.0));
-        if let Some(access) = &access {
-            let found = group.with_state(|it| Claims::of(it.sessions(), access, partition, &topic));
-            claims.extend(
-                found
-                    .0
-                    .into_iter()
-                    .map(|(above, holder)| proto::QueueClaim {
-                        topic: number,
-                        above: above.0,
-                        user: holder.user,
-                        is_backend: holder.is_backend,
-                    }),
-            );
-        }
-        tokio::task::consume_budget().await;
+            std::future::ready(reply)
+        };
+        let answers = ask_matching(&batch, of_depths(guess), send).now_or_never();
+        let answers = answers.flatten().expect("there are enough replies");
+        answers.into_iter().map(|it| it.topics).collect()
     }
-    let inflight =
-        group.with_state(|state: &PartitionState| state.sessions().inflight_in(partition));
-    Ok(proto::NeededReply {
-        above,
-        inflight: inflight.into_iter().map(|position| position.0).collect(),
-        is_pending: false,
-        claims,
-        has_no_sessions: group.with_state(|it| it.sessions().stored_count() == 0),
-    })
+
+    #[test]
+    fn a_topic_is_withheld_only_by_the_summary_of_the_last_reply() {
+        assert_eq!(requests(&[2], &[Some(&[2])]), [[2]]);
+        assert_eq!(requests(&[2], &[Some(&[])]), [[2]]);
+        assert_eq!(requests(&[], &[Some(&[])]), [[0; 0]]);
+        let growing: [Option<&[usize]>; 3] = [Some(&[1, 2]), Some(&[3]), Some(&[1, 2, 3])];
+        assert_eq!(requests(&[2], &growing), [[2], [1], [3]]);
+    }
+
+    #[test]
+    fn a_node_without_a_summary_is_asked_about_every_topic() {
+        assert_eq!(requests(&[2], &[None, None]), [vec![2], vec![1, 3]]);
+    }
 }

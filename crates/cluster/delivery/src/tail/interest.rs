@@ -5,9 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use magpie_codec::TopicFilter;
+use magpie_failpoint::Size;
 use magpie_partitions::proto;
 use magpie_state::{PartitionId, partition_of, partitions_of};
 use parking_lot::Mutex;
@@ -17,6 +19,10 @@ use tokio::sync::{Notify, watch};
 const UNSENT_MAX: usize = 4096;
 /// Fewer removals wait for the tail's next addition or chunk. Until then they would change nothing.
 const REMOVALS_MAX: usize = 64;
+/// The filters that either end of a tail handles before it lets other tasks run.
+pub(super) const STEP: Size<usize> = Size::new(1024, "log read", 2);
+/// Upper bound on the encoding overhead of a filter in a request.
+const CHANGE_BYTES: usize = 16;
 /// The version that is in effect for an unfiltered tail.
 const ALL: u64 = u64::MAX;
 
@@ -128,13 +134,41 @@ impl Interest {
             .send_replace(InForce { version, above });
     }
 
-    /// Returns all filters of a partition with their version, and collects the changes from now on.
-    pub(super) fn open(&self, partition: PartitionId) -> (Vec<proto::InterestChange>, u64) {
-        let table = &mut *self.table.lock();
-        let own = &mut table.partitions[usize::from(partition.0)];
-        own.unsent = Some(Vec::new());
-        let all = table.wildcards.keys().chain(own.exact.keys());
-        (all.map(|it| change(it, false)).collect(), table.version)
+    /// Returns all filters of a partition with their version, and collects the changes from that version on. The filters are `None` if
+    /// they would take more than `bytes_max` in a request.
+    ///
+    /// They are copied in steps, so the list may already reflect some of those changes. Applying a change again does no harm.
+    pub(super) async fn open(
+        &self,
+        partition: PartitionId,
+        bytes_max: usize,
+    ) -> (Option<Vec<proto::InterestChange>>, u64) {
+        let number = usize::from(partition.0);
+        let version = {
+            let mut table = self.table.lock();
+            table.partitions[number].unsent = Some(Vec::new());
+            table.version
+        };
+        let mut all = Vec::new();
+        let mut bytes = 0;
+        for is_exact in [false, true] {
+            let mut after = Bound::Unbounded;
+            loop {
+                let page = self.table.lock().page(number, is_exact, after);
+                bytes += page.len() * CHANGE_BYTES;
+                bytes += page.iter().map(|it| it.as_str().len()).sum::<usize>();
+                if bytes > bytes_max {
+                    return (None, version);
+                }
+                all.extend(page.iter().map(|it| change(it, false)));
+                let Some(last) = page.get(STEP.get() - 1) else {
+                    break;
+                };
+                after = Bound::Excluded(last.clone());
+                tokio::task::yield_now().await;
+            }
+        }
+        (Some(all), version)
     }
 
     /// Waits for changes, and returns them with their version; `None` if the tail must be [opened](Self::open) again. It is cancel-safe.
@@ -188,6 +222,24 @@ impl Interest {
     }
 }
 
+impl Table {
+    /// The next [`STEP`] of a partition's exact filters, or of the filters with a wildcard.
+    fn page(
+        &self,
+        partition: usize,
+        is_exact: bool,
+        after: Bound<TopicFilter>,
+    ) -> Vec<TopicFilter> {
+        let counts = if is_exact {
+            &self.partitions[partition].exact
+        } else {
+            &self.wildcards
+        };
+        let page = counts.range((after, Bound::Unbounded)).take(STEP.get());
+        page.map(|(filter, _)| filter.clone()).collect()
+    }
+}
+
 /// Counts a subscription in or out. Returns whether it is the first or the last of its filter.
 fn count(counts: &mut Counts, filter: &TopicFilter, remove: bool) -> bool {
     match (counts.entry(filter.clone()), remove) {
@@ -213,13 +265,13 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_tail_is_sent_and_waits_for_only_the_filters_of_its_partition() {
+    #[tokio::test]
+    async fn a_tail_is_sent_and_waits_for_only_the_filters_of_its_partition() {
         let (interest, exact) = (Interest::new(8), TopicFilter::from_static("chat/1"));
         let own = partition_of("chat/1", 8);
         let other = PartitionId((own.0 + 1) % 8);
         for partition in [own, other] {
-            interest.set_remote(partition, interest.open(partition).1, 0);
+            interest.set_remote(partition, interest.open(partition, usize::MAX).await.1, 0);
         }
         let version = interest.add(&exact);
         assert!(interest.changes(other).now_or_never().is_none());
@@ -237,9 +289,46 @@ mod tests {
         let version = interest.add(&wildcard);
         assert!(interest.in_force(other, version).now_or_never().is_none());
         assert_eq!(
-            interest.open(other),
-            (vec![change(&wildcard, false)], version)
+            interest.open(other, usize::MAX).await,
+            (Some(vec![change(&wildcard, false)]), version)
         );
-        assert_eq!(interest.open(own).0.len(), 2);
+        let both = vec![change(&wildcard, false), change(&exact, false)];
+        assert_eq!(interest.open(own, usize::MAX).await.0, Some(both));
+        assert_eq!(interest.open(own, 2 * CHANGE_BYTES).await.0, None);
+    }
+
+    #[tokio::test]
+    async fn a_tail_gets_the_changes_between_the_steps_of_its_opening() {
+        let interest = Interest::new(1);
+        let filter = |number| TopicFilter::try_from(format!("a/{number:05}")).expect("valid");
+        let count = 3 * STEP.get();
+        for number in 1..count {
+            interest.add(&filter(number));
+        }
+        let mut opening = std::pin::pin!(interest.open(PartitionId(0), usize::MAX));
+        assert!(opening.as_mut().now_or_never().is_none());
+        // The first of each pair is in the part that has been copied.
+        let added = [0, count].map(|it| interest.add(&filter(it)));
+        for number in [1, count - 1] {
+            interest.remove(&filter(number));
+        }
+
+        let (first, version) = opening.await;
+        assert!(version < added[0]);
+        let (later, _) = interest.changes(PartitionId(0)).await.expect("few");
+        let mut served = std::collections::BTreeSet::new();
+        for change in first.expect("they fit").into_iter().chain(later) {
+            if change.remove {
+                served.remove(&change.filter);
+            } else {
+                served.insert(change.filter);
+            }
+        }
+        let expected = (0..=count).filter(|it| ![1, count - 1].contains(it));
+        assert!(
+            served
+                .into_iter()
+                .eq(expected.map(|it| filter(it).to_string()))
+        );
     }
 }

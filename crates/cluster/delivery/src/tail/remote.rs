@@ -15,9 +15,6 @@ use super::interest::Interest;
 /// Timeout for opening the call, after which it is retried.
 const OPEN_WITHIN: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// Upper bound on the encoding overhead of a filter in a request.
-const CHANGE_BYTES: usize = 16;
-
 /// An open `Tail` call to a leader.
 pub(super) struct RemoteTail {
     partition: PartitionId,
@@ -46,22 +43,18 @@ impl RemoteTail {
         interest: Interest,
     ) -> Option<Self> {
         let (requests, sent_requests) = mpsc::channel(16);
-        let (mut changes, version) = match everything {
-            true => (Vec::new(), 0),
-            false => interest.open(partition),
+        let (changes, version) = if everything {
+            (None, 0)
+        } else {
+            interest.open(partition, MESSAGE_BYTES_MAX / 2).await
         };
-        let bytes = changes.iter().map(|it| it.filter.len() + CHANGE_BYTES);
-        // If the filters do not fit into a request, ask for everything. The broker drops messages without a subscriber anyway.
-        let are_too_many = bytes.sum::<usize>() > MESSAGE_BYTES_MAX / 2;
-        if are_too_many {
-            changes.clear();
-        }
         let mut awaited = interest.awaited(partition);
         let first = proto::TailRequest {
             partition: u32::from(partition.0),
             from,
-            everything: everything || are_too_many,
-            changes,
+            // If the filters do not fit into a request, ask for everything. The broker drops messages without a subscriber anyway.
+            everything: changes.is_none(),
+            changes: changes.unwrap_or_default(),
             ticket: version,
             awaited: (!everything).then(|| *awaited.borrow_and_update()),
         };

@@ -21,6 +21,7 @@ use tonic::{Status, Streaming};
 
 use super::entry::Entry;
 use super::feed::{Feed, Feeds};
+use super::interest::STEP;
 use super::reader::{Read, Reader};
 
 /// Capacity of the queue of outgoing chunks.
@@ -122,7 +123,10 @@ impl Served {
 
     async fn change_interest(&mut self, request: proto::TailRequest) -> Option<()> {
         if let Some(interest) = &mut self.interest {
-            for proto::InterestChange { filter, remove } in request.changes {
+            for (count, proto::InterestChange { filter, remove }) in (1..).zip(request.changes) {
+                if count % STEP.get() == 0 {
+                    tokio::task::yield_now().await;
+                }
                 let Ok(filter) = TopicFilter::try_from(filter) else {
                     continue;
                 };

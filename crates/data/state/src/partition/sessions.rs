@@ -15,11 +15,13 @@ mod cooldowns;
 pub(super) mod cursors;
 mod deliveries;
 mod earlier;
+mod filter_summary;
 pub(super) mod interest;
 mod lifecycle;
 pub(super) mod loss_flags;
 mod losses;
 mod memory;
+mod needs;
 mod owners;
 mod presence;
 mod progress;
@@ -48,13 +50,15 @@ use super::outbox::space::OutboxSpace;
 use super::table as tables;
 use crate::wire::{client_of_key, read_u64};
 use crate::{
-    ClientId, Cursor, DecodeError, Epoch, NodeIncarnation, PartitionId, Position, Stage, Version,
+    ClientId, Cursor, DecodeError, Epoch, NodeIncarnation, PartitionId, Position, Version,
 };
 
 pub use announced::QueuedMessage;
+pub use filter_summary::{FilterShape, FilterSummary, HashedTopic};
 pub(super) use lifecycle::{AttachError, Ending, NewConnection};
 pub use losses::Loss;
 pub(super) use memory::{SessionMemory, settle_memory};
+pub use needs::{InflightSearch, LowestNeed, Need, NeedsByFilter, NeedsRevision, Tally};
 pub use recipients::{NewestMessage, Recipient, Recipients};
 pub(super) use subscriptions::SubscribeError;
 pub use timers::TICK_MS_MAX;
@@ -63,6 +67,7 @@ pub use timers::TICK_MS_MAX;
 /// them.
 #[derive(Debug, Default)]
 pub struct Sessions {
+    origin: needs::Origin,
     table: table::Table,
     cohorts: cohorts::Cohorts,
     timers: timers::Timers,
@@ -229,27 +234,30 @@ impl Sessions {
         })
     }
 
-    /// Lists up to `limit` offline sessions that queue messages, from the session number `from`, and returns where to continue. The order
-    /// differs between replicas. Attached sessions are left out, because only their nodes know which messages are in flight.
+    /// Lists the offline sessions that queue messages, from the session number `from`, and returns where to continue. It passes about
+    /// `budget` sessions and subscriptions, so a page can be empty. The order differs between replicas. Attached sessions are left out,
+    /// because only their nodes know which messages are in flight.
     #[must_use]
     pub fn offline(
         &self,
         from: u32,
-        limit: usize,
+        mut budget: usize,
     ) -> (Vec<(ClientId, StoredSession)>, Option<u32>) {
         let mut found = Vec::new();
-        for (number, session) in self.table.iter_from(from) {
-            if found.len() >= limit {
+        for (number, slot) in self.table.slots_from(from) {
+            if budget == 0 {
                 return (found, Some(number));
             }
-            if session.attachment.is_some()
-                || !session.subscriptions.iter().any(|it| it.holds_messages())
-            {
+            budget -= 1;
+            let Some(session) = slot.filter(|it| it.attachment.is_none()) else {
                 continue;
+            };
+            budget = budget.saturating_sub(session.subscriptions.len());
+            if session.subscriptions.iter().any(|it| it.holds_messages()) {
+                let client = session.client_id();
+                let stored = self.get(&client);
+                found.extend(stored.map(|stored| (client, stored)));
             }
-            let client = session.client_id();
-            let stored = self.get(&client);
-            found.extend(stored.map(|stored| (client, stored)));
         }
         (found, None)
     }
@@ -272,69 +280,24 @@ impl Sessions {
             .collect()
     }
 
-    /// The position above which sessions stored here still need messages to `topic` in `partition`; `None` if no session needs any.
+    /// Whether any session queues the messages of `topic`.
     #[must_use]
-    pub fn needed_above(&self, partition: PartitionId, topic: &TopicName) -> Option<Position> {
-        let mut lowest: Option<Position> = None;
-        self.interest.for_each_match(topic, |filter, number| {
-            let session = self.table.at(number);
-            let floor = self.floor(session, partition);
-            // Most subscribers of a popular topic share their cohort's floor, and finding a subscription takes several cache misses.
-            if lowest.is_some_and(|lowest| lowest <= floor) {
-                return;
-            }
-            let since = session
-                .subscription(filter)
-                .and_then(|subscription| subscription.since(partition))
-                .unwrap_or_default();
-            let above = since.max(floor);
-            lowest = Some(lowest.map_or(above, |lowest| lowest.min(above)));
-        });
-        lowest
+    pub fn queues(&self, topic: &TopicName) -> bool {
+        let mut is_found = false;
+        self.interest.for_each_filter(topic, |_, _| is_found = true);
+        is_found
     }
 
-    /// Calls `visit` for each subscription that queues messages to `topic` in `partition`, with its
-    /// user and the position above which it needs them.
-    pub fn for_each_need(
-        &self,
-        partition: PartitionId,
-        topic: &TopicName,
-        mut visit: impl FnMut(Option<&str>, Position),
-    ) {
-        self.interest.for_each_match(topic, |filter, number| {
-            let session = self.table.at(number);
-            let since = session
-                .subscription(filter)
-                .and_then(|it| it.since(partition));
-            let above = since
-                .unwrap_or_default()
-                .max(self.floor(session, partition));
-            visit(session.owner.as_deref(), above);
-        });
+    /// Describes the filters for which sessions queue messages.
+    #[must_use]
+    pub fn filter_summary(&self) -> FilterSummary {
+        self.interest.summary()
     }
 
-    /// Positions of the messages of `partition` that sessions stored here have in flight, ascending. They are needed even if their
-    /// subscription has ended.
+    /// A counter that rises whenever a session may have changed. It is not comparable between replicas.
     #[must_use]
-    pub fn inflight_in(&self, partition: PartitionId) -> Vec<Position> {
-        let mut positions = Vec::new();
-        for number in &self.inflight {
-            let session = self.table.at(*number);
-            let floor = self.floor(session, partition);
-            let here = session.inflight().iter().filter(|it| {
-                it.partition == partition
-                    // A share group keeps its assigned messages itself.
-                    && it.share.is_none()
-                    // After PUBREC the client has the message: only the identifier is needed.
-                    && it.stage == Stage::Published
-                    && it.position > floor
-                    && !cursors::is_done(&session.cursors, partition, it.position)
-            });
-            positions.extend(here.map(|it| it.position));
-        }
-        positions.sort_unstable();
-        positions.dedup();
-        positions
+    pub const fn changes(&self) -> u64 {
+        self.table.changes()
     }
 
     /// A session's cursors, merged with the floors of its cohort.

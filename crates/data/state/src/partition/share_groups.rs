@@ -73,6 +73,8 @@ impl Joining {
 /// The share groups of one partition.
 #[derive(Debug, Default)]
 pub struct ShareGroups {
+    /// The number of records and assignments that this replica has applied to them.
+    pub(super) steps: u64,
     groups: BTreeMap<ShareGroupId, ShareGroup>,
     derived: Derived,
     /// Increases with every change of groups or members, to invalidate derived data. It is not replicated.
@@ -171,6 +173,12 @@ impl ShareGroups {
         let members = groups.into_values().flat_map(ShareGroup::members);
         let sessions = members.filter_map(|it| it.session.as_ref());
         sessions.map(|it| (it.client.clone(), it.session)).collect()
+    }
+
+    /// A counter that rises whenever the groups may need other messages. It is not comparable between replicas.
+    #[must_use]
+    pub const fn needs_revision(&self) -> u64 {
+        self.generation() + self.steps
     }
 
     /// Positions of the messages that share groups have assigned and that are not finished, in no particular order and possibly with
@@ -437,6 +445,7 @@ impl ShareGroups {
         assignments: &GroupAssignments,
         changed: &mut Changed,
     ) {
+        self.steps += 1;
         if let Some(group) = self.groups.get_mut(&assignments.group) {
             group.assign(index, assignments, &mut self.derived, changed);
         }
@@ -448,6 +457,7 @@ impl ShareGroups {
         assignments: &OrderedAssignments,
         changed: &mut Changed,
     ) {
+        self.steps += 1;
         if let Some(group) = self.groups.get_mut(&assignments.group) {
             group.assign_in_order(index, assignments, &mut self.derived, changed);
         }

@@ -23,6 +23,7 @@ mod loss_flags;
 mod membership_texts;
 mod memory;
 mod model;
+mod needs;
 mod push;
 mod qos0;
 mod received;
@@ -236,6 +237,9 @@ impl Replica {
                 let needed =
                     |state: &PartitionState| state.sessions().needed_above(partition, &topic(name));
                 assert_eq!(needed(&twin), needed(&self.state), "{name}");
+                let summary = self.state.sessions().filter_summary();
+                let is_asked = summary.may_match(&HashedTopic::new(&topic(name)));
+                assert!(is_asked || needed(&self.state).is_none(), "{name}");
             }
         }
         if !self.defers_checkpoints {

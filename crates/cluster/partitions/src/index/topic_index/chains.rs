@@ -77,6 +77,15 @@ impl TopicIndex {
         self.merged_from(Age::Kept, heads)
     }
 
+    /// No message of this age is above the returned position.
+    pub(in crate::index) fn newest(&self, age: Age) -> Position {
+        let columns = self.columns(age);
+        if columns.len() == 0 {
+            return Position::START;
+        }
+        columns.position(columns.next().wrapping_sub(1))
+    }
+
     /// The bytes of a span, if it has all kept messages of its topic.
     pub(in crate::index) fn bytes_if_whole(&self, span: &Span) -> Option<u64> {
         let chain = self.topics.chain(self.topics.find(&span.topic)?, Age::Kept);

@@ -67,13 +67,13 @@ impl Recipients<'_> {
                 true => newest.by_others,
                 false => newest.position,
             };
-            if self.is_unacknowledged(session, subscription, partition, position)
+            if is_unacknowledged(sessions, session, subscription, partition, position)
                 || is_addressed(session, subscription, partition, position)
                     && self.awaits_replay(session, filter, &newest.topic, (partition, position))
             {
                 magpie_failpoint::case!(
                     "push names a session only for its replay",
-                    !self.is_unacknowledged(session, subscription, partition, position)
+                    !is_unacknowledged(sessions, session, subscription, partition, position)
                 );
                 let (_, subscriptions) = found.entry(client).or_insert((session, Vec::new()));
                 subscriptions.push(subscription);
@@ -108,30 +108,9 @@ impl Recipients<'_> {
         let mut awaits = false;
         sessions.interest.for_each_match(topic, |filter, number| {
             let session = sessions.table.at(number);
-            if !awaits && session.attachment.as_ref().is_some_and(|it| it.is_joined) {
-                awaits = session
-                    .subscription(filter)
-                    .is_some_and(|it| self.is_unacknowledged(session, it, partition, position));
-            }
+            awaits = awaits || is_unreported(sessions, session, filter, (partition, position));
         });
         awaits
-    }
-
-    /// The position above which a replay may have yet to bring messages of `topic`; `None` if no unfinished replay matches it. Such a
-    /// message can have [recipients](Self::list) although it is not [needed](Sessions::needed_above).
-    #[must_use]
-    pub fn replays_await_above(
-        &self,
-        partition: PartitionId,
-        topic: &TopicName,
-    ) -> Option<Position> {
-        let (sessions, mut lowest) = (self.sessions, None::<Position>);
-        sessions.interest.for_each_match(topic, |filter, number| {
-            if let Some((_, cursor)) = replay_of(sessions.table.at(number), filter, partition) {
-                lowest = Some(lowest.map_or(cursor.above, |it| it.min(cursor.above)));
-            }
-        });
-        lowest
     }
 
     /// Whether a replay has yet to bring this message from history. Its live copy is discarded, and then counts as acknowledged.
@@ -150,29 +129,42 @@ impl Recipients<'_> {
             && !(cursor.is_last && cursor.upto < Some(position))
             && rules.any(|(it, _)| replay.rules.contains(&it.id) && it.filter.matches(topic))
     }
+}
 
-    /// Whether the message at `position` is queued for this subscription, or was sent without a PUBACK or PUBREC in return.
-    fn is_unacknowledged(
-        &self,
-        session: &Session,
-        subscription: &Subscription,
-        partition: PartitionId,
-        position: Position,
-    ) -> bool {
-        let is_received = || {
-            session.inflight().iter().any(|it| {
-                (it.partition, it.position, it.stage) == (partition, position, Stage::Released)
-            })
-        };
-        is_addressed(session, subscription, partition, position)
-            && position > self.sessions.floor(session, partition)
-            && !cursors::is_done(&session.cursors, partition, position)
-            && !is_received()
-    }
+/// Whether a session of a cohort may have acknowledged a message, which its node has yet to report.
+pub(super) fn is_unreported(
+    sessions: &Sessions,
+    session: &Session,
+    filter: &str,
+    (partition, position): (PartitionId, Position),
+) -> bool {
+    session.attachment.as_ref().is_some_and(|it| it.is_joined)
+        && session
+            .subscription(filter)
+            .is_some_and(|it| is_unacknowledged(sessions, session, it, partition, position))
+}
+
+/// Whether the message at `position` is queued for this subscription, or was sent without a PUBACK or PUBREC in return.
+fn is_unacknowledged(
+    sessions: &Sessions,
+    session: &Session,
+    subscription: &Subscription,
+    partition: PartitionId,
+    position: Position,
+) -> bool {
+    let is_received = || {
+        session.inflight().iter().any(|it| {
+            (it.partition, it.position, it.stage) == (partition, position, Stage::Released)
+        })
+    };
+    is_addressed(session, subscription, partition, position)
+        && position > sessions.floor(session, partition)
+        && !cursors::is_done(&session.cursors, partition, position)
+        && !is_received()
 }
 
 /// The unfinished replay of a subscription, and its cursor in `partition`.
-fn replay_of<'a>(
+pub(super) fn replay_of<'a>(
     session: &'a Session,
     filter: &str,
     partition: PartitionId,

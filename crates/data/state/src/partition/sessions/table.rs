@@ -25,6 +25,8 @@ pub(super) struct Table {
     touched: Vec<(u32, Charge)>,
     /// Whether each slot is among those.
     is_touched: Vec<bool>,
+    /// The number of times that any slot was touched.
+    changes: u64,
 }
 
 /// The memory of the session in a slot, and the user that it counts for.
@@ -37,6 +39,10 @@ pub(super) struct Charge {
 impl Table {
     pub(super) fn len(&self) -> usize {
         self.slots.len() - self.free.len()
+    }
+
+    pub(super) const fn changes(&self) -> u64 {
+        self.changes
     }
 
     pub(super) fn find(&self, client: &str) -> Option<u32> {
@@ -89,6 +95,7 @@ impl Table {
     }
 
     fn touch(&mut self, number: u32) {
+        self.changes += 1;
         if !std::mem::replace(&mut self.is_touched[number as usize], true) {
             let charge = self.charge(number);
             self.touched.push((number, charge));
@@ -136,10 +143,14 @@ impl Table {
 
     /// Like [`iter`](Self::iter), starting at the number `from`.
     pub(super) fn iter_from(&self, from: u32) -> impl Iterator<Item = (u32, &Session)> {
+        self.slots_from(from)
+            .filter_map(|(number, slot)| Some((number, slot?)))
+    }
+
+    /// The slots from the number `from` on, including the empty ones.
+    pub(super) fn slots_from(&self, from: u32) -> impl Iterator<Item = (u32, Option<&Session>)> {
         let slots = self.slots.get(from as usize..).unwrap_or_default();
-        (from..)
-            .zip(slots)
-            .filter_map(|(number, slot)| Some((number, slot.as_deref()?)))
+        (from..).zip(slots.iter().map(Option::as_deref))
     }
 
     /// Iterates in an order that differs between replicas.

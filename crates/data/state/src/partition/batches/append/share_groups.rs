@@ -14,6 +14,7 @@ pub(super) fn apply(
     headroom: Headroom,
     outcome: &mut Outcome,
 ) {
+    state.share_groups.steps += 1;
     let index = position.index();
     let ordinal = position.ordinal();
     let changed = &mut state.changed;
