@@ -214,6 +214,10 @@ impl Generator {
         if seed.is_multiple_of(3) {
             settings.insert("history.verify_every".into(), "5s".into());
         }
+        if seed % 4 == 1 {
+            let covers = ["chat/+,chat/g/+/#", "state/#,live/+,chat/#"][usize::from(seed % 8 == 1)];
+            settings.insert("route_covers".into(), covers.into());
+        }
         // A device that resends its direct messages to itself would overflow a small mailbox after each CONNECT.
         if chats.contains(&LIVE) {
             settings.insert("mailbox.bytes_max".into(), "8MiB".into());

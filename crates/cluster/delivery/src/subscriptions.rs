@@ -1,17 +1,20 @@
 //! This node's subscriptions as the cluster sees them: the filters that its tails and routes cover, and the barriers of a SUBSCRIBE.
 
+mod route_covers;
+
 use std::sync::{Arc, OnceLock};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use magpie_codec::TopicFilter;
-use magpie_control::{Budget, ControlPlane};
+use magpie_control::{Budget, ControlGroup, ControlPlane};
 use magpie_partitions::{Error, Partitions, Watch, proto};
 use magpie_state::{PartitionId, Position, partitions_of};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::Status;
 
+use self::route_covers::RouteCovers;
 use crate::Tail;
 use crate::direct::routes::Routes;
 use crate::tail::barrier::{AdaptiveTimeout, TailBarrier};
@@ -29,6 +32,8 @@ struct Tails {
 #[derive(Clone)]
 pub struct Subscriptions {
     partitions: Partitions,
+    control: ControlGroup,
+    covers: Arc<RouteCovers>,
     routes: Routes,
     budget: Budget,
     feeds: Feeds,
@@ -40,6 +45,8 @@ impl Subscriptions {
     pub fn new(partitions: &Partitions, plane: &ControlPlane, feeds: Feeds) -> Self {
         Self {
             partitions: partitions.clone(),
+            control: plane.control.clone(),
+            covers: Arc::new(RouteCovers::new(&partitions.config.route_covers)),
             routes: Routes::start(partitions, plane),
             budget: plane.budget.clone(),
             feeds,
@@ -79,10 +86,12 @@ impl Subscriptions {
 
     /// Registers this node's interest in `filters`: with the leaders that serve its remote tails and, for the direct class, with every
     /// node. Registrations are counted, so each needs one [`unwatch`](Self::unwatch). This includes shared filters (`$share/...`).
+    /// The cluster sees the cover of a filter that `route_covers` contains.
     #[must_use]
     pub fn watch<'a>(&self, filters: impl IntoIterator<Item = &'a TopicFilter>) -> Watch {
         let mut watch = Watch::default();
         for filter in filters {
+            let filter = self.covers.widen(filter);
             watch.route = self.routes.add(filter).max(watch.route);
             // Members of share groups receive their messages by assignment, not from the tail.
             if !filter.is_shared() {
@@ -100,7 +109,10 @@ impl Subscriptions {
 
     /// Takes note that these watched filters are those of topic memberships. Once a node has many, they need no routes of their own.
     pub fn note_memberships<'a>(&self, filters: impl IntoIterator<Item = &'a TopicFilter>) {
-        self.routes.note_memberships(filters);
+        let uncovered = filters
+            .into_iter()
+            .filter(|it| self.covers.of(it).is_none());
+        self.routes.note_memberships(uncovered);
     }
 
     /// Waits until the filters of `watch` are in effect, and this node's tails have passed everything that was committed in `partitions`
@@ -146,14 +158,15 @@ impl Subscriptions {
     /// Whether the route of `filter` was refused because the cluster's route table is full.
     #[must_use]
     pub fn is_refused(&self, filter: &TopicFilter) -> bool {
-        self.routes.is_refused(filter)
+        self.routes.is_refused(self.covers.widen(filter))
     }
 
     /// Whether a filter must be refused, because it needs a new route and the control group has no
     /// memory left. The refusal is counted.
     #[must_use]
     pub fn lacks_memory_for(&self, filter: &TopicFilter) -> bool {
-        let is_refused = self.budget.is_control_full() && !self.routes.has(filter);
+        let is_refused =
+            self.budget.is_control_full() && !self.routes.has(self.covers.widen(filter));
         if is_refused {
             self.budget.note_refusal();
         }
@@ -163,10 +176,21 @@ impl Subscriptions {
     /// Undoes one [`watch`](Self::watch). The route of a non-shared filter is removed some seconds after its last `unwatch`, in a batch
     /// with others.
     pub fn unwatch(&self, filter: &TopicFilter) {
+        let filter = self.covers.widen(filter);
         self.routes.remove(filter);
         if !filter.is_shared() {
             self.tails().interest.remove(filter);
         }
+    }
+
+    /// A filter to add to this node's `route_covers`, if the cluster's routes take much of its memory, and that would remove many.
+    #[must_use]
+    pub fn suggested_cover(&self) -> Option<TopicFilter> {
+        let budget = self.partitions.config.memory_budget()?;
+        self.control.state(|state| {
+            let suggest = || route_covers::suggest(state, self.partitions.local.node);
+            state.are_routes_large(budget).then(suggest)?
+        })
     }
 
     /// Whether this node's tails offer all replicated messages. Otherwise some offer only those of the filters whose

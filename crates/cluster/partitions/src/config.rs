@@ -23,6 +23,8 @@ use settings::{ClusterSettings, WILL_WAIT};
 
 /// Bounds the work of a retention round, which evaluates every rule.
 const RETENTION_RULES_MAX: usize = 64;
+/// Bounds the work of a subscription, whose filter is compared with every cover.
+const ROUTE_COVERS_MAX: usize = 64;
 /// The memory that a node needs besides its replicated state: caches, buffers and the log's index.
 const BASE_MEMORY_BYTES: u64 = 256 << 20;
 /// Lets the simulation reach the ceiling with a few messages.
@@ -69,6 +71,8 @@ pub struct Config {
     pub replication_factor: u8,
     /// Topic Filters of the direct class, whose messages bypass the partition logs. Read only when the cluster forms. Default none.
     pub direct_filters: Vec<String>,
+    /// Topic Filters that this node registers with the others in place of its clients' narrower ones. Default none.
+    pub route_covers: Vec<String>,
     /// The Raft heartbeat interval. [`derive_timeouts`](Self::derive_timeouts) sets it and the next three. Default 200 ms.
     pub heartbeat: Duration,
     /// The Raft election timeout. An unresponsive leader is replaced after three to four times this. Default 500 ms.
@@ -137,6 +141,7 @@ impl Default for Config {
             partitions: 8,
             replication_factor: 3,
             direct_filters: Vec::new(),
+            route_covers: Vec::new(),
             heartbeat: Duration::from_millis(200),
             election_timeout: Duration::from_millis(500),
             quorum_lost_after: Duration::from_millis(1500),
@@ -370,6 +375,18 @@ impl Config {
                 problem(
                     "retention",
                     &format!("\"{}\" has neither age nor bytes", rule.filter),
+                );
+            }
+        }
+        if self.route_covers.len() > ROUTE_COVERS_MAX {
+            problem("route_covers", "has too many filters: at most 64");
+        }
+        for cover in &self.route_covers {
+            let filter = magpie_codec::TopicFilter::try_from(cover.as_str());
+            if !filter.is_ok_and(|it| !it.is_shared() && !it.is_exact()) {
+                problem(
+                    "route_covers",
+                    &format!("\"{cover}\" is not a topic filter with + or #, and without $share"),
                 );
             }
         }

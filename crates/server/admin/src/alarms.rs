@@ -79,7 +79,7 @@ pub struct Alarm {
     /// A stable identifier of the condition, such as `node_down`. Later releases add kinds.
     #[cfg_attr(test, schemars(with = "String"))]
     pub(crate) kind: Kind,
-    /// The other node of `link_relayed` and `link_broken`, the setting of `limit_nearly_reached`, the largest part of `memory_low`, what the replicas of `replicas_unplaced` lack, or the listener of an alarm about its own certificate or its revocation list; otherwise null.
+    /// The other node of `link_relayed` and `link_broken`, the setting of `limit_nearly_reached`, the largest part of `memory_low`, what the replicas of `replicas_unplaced` lack, the suggested cover of `routes_large`, or the listener of an alarm about its own certificate or its revocation list; otherwise null.
     pub(crate) subject: Option<String>,
 }
 
@@ -280,6 +280,14 @@ pub(crate) fn of_resenders(node: &str, resenders: &[Resender]) -> Option<Alarm> 
     );
     let kind = Kind::OverLimitResends;
     Some(Alarm::about_node(node, kind, Severity::Warning, text))
+}
+
+/// The alarm for a node whose clients cause many routes, which `cover` would replace.
+pub(crate) fn of_routes(node: &str, cover: &str) -> Alarm {
+    let text = format!(
+        "has clients with many different topic filters, which take memory on every node: if each node can receive all messages of {cover:?}, add that filter to route_covers, and restart the node"
+    );
+    Alarm::about_node(node, Kind::RoutesLarge, Severity::Warning, text).with_subject(cover)
 }
 
 /// Quotes the first client ids, and counts the others; `None` if there are none.

@@ -57,6 +57,12 @@ impl ControlState {
         self.route_bytes + access + bans as u64 * BAN_BYTES
     }
 
+    /// Whether the routes alone take memory from the partitions of a node with this budget.
+    #[must_use]
+    pub const fn are_routes_large(&self, budget: u64) -> bool {
+        self.route_bytes > budget / GUARANTEE_DIVISOR
+    }
+
     /// The smallest share that a node of the partition offers; `None` if none has a budget.
     #[must_use]
     pub fn memory_share(&self, partition: PartitionId) -> Option<MemoryShare> {

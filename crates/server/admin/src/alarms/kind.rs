@@ -64,6 +64,7 @@ pub(crate) enum Kind {
     ReplicasDiffer,
     ReplicasUnplaced,
     RevocationListOutdated,
+    RoutesLarge,
     RoutesRefused,
     SecretRefused,
     SecretWrongCaller,

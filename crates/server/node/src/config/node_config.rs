@@ -197,6 +197,7 @@ impl NodeConfig {
             partitions: settings.partitions,
             replication_factor: settings.replication_factor,
             direct_filters: settings.direct_filters.clone(),
+            route_covers: settings.route_covers.clone(),
             publish_deadline: settings.session.publish_deadline,
             history_files_max: settings.history.open_files,
             history_index_bytes: settings.history.index_memory.as_u64(),

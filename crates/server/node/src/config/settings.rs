@@ -93,6 +93,12 @@ magpie_config::settings! {
         #[serde(deserialize_with = "magpie_config::list")]
         #[setting(Fixed, visibility = Public, value_name = "FILTER,...")]
         pub(crate) direct_filters: Vec<String> = Vec::new(),
+        /// Up to 64 topic filters with wildcards, such as `cmd/+/set`. The node tells the other nodes of these in place of its clients' narrower
+        /// filters, so a device with a filter of its own costs them no memory. The node then receives all messages of a cover while any of its
+        /// clients uses it. That suits commands, and not telemetry. Shared subscriptions are never covered.
+        #[serde(deserialize_with = "magpie_config::list")]
+        #[setting(Local, visibility = Public, value_name = "FILTER,...")]
+        pub(crate) route_covers: Vec<String> = Vec::new(),
         /// Number of partitions, 1 to 1024. Up to this many nodes can share the work of QoS 1 and 2. Set when the cluster forms; `magpie restore --partitions` raises it.
         #[setting(Fixed)]
         pub(crate) partitions: u16 = magpie_cluster::Config::default().partitions,
