@@ -288,12 +288,6 @@ impl Sessions {
         is_found
     }
 
-    /// Describes the filters for which sessions queue messages.
-    #[must_use]
-    pub fn filter_summary(&self) -> FilterSummary {
-        self.interest.summary()
-    }
-
     /// A counter that rises whenever a session may have changed. It is not comparable between replicas.
     #[must_use]
     pub const fn changes(&self) -> u64 {

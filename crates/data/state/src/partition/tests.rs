@@ -237,7 +237,7 @@ impl Replica {
                 let needed =
                     |state: &PartitionState| state.sessions().needed_above(partition, &topic(name));
                 assert_eq!(needed(&twin), needed(&self.state), "{name}");
-                let summary = self.state.sessions().filter_summary();
+                let summary = FilterSummary::of(self.state.sessions());
                 let is_asked = summary.may_match(&HashedTopic::new(&topic(name)));
                 assert!(is_asked || needed(&self.state).is_none(), "{name}");
             }

@@ -6,7 +6,9 @@ use magpie_partitions::groups::Groups;
 use magpie_partitions::proto;
 use magpie_partitions::query::{no_replica, partition_id, replica, unavailable};
 use magpie_partitions::replica_task::Partition;
-use magpie_state::partition::{InflightSearch, LowestNeed, Need, NeedsByFilter, Sessions};
+use magpie_state::partition::{
+    FilterSummary, InflightSearch, LowestNeed, Need, NeedsByFilter, NeedsRevision, Sessions,
+};
 use magpie_state::{PartitionId, Position};
 use tonic::Status;
 
@@ -46,13 +48,8 @@ async fn serve(
     let term = group.leadership().term;
     let mut reply = group.with_state(|state| proto::NeededReply {
         has_no_sessions: state.sessions().stored_count() == 0,
-        summary: Some(encode_summary(state.sessions().filter_summary())),
-        revision: Some(
-            state
-                .sessions()
-                .needs_revision(partition)
-                .digest(term, upto),
-        ),
+        summary: Some(encode_summary(FilterSummary::of(state.sessions()))),
+        revision: Some(NeedsRevision::of(state.sessions(), partition).digest(term, upto)),
         ..Default::default()
     });
     if request.wants_only_revision {

@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use magpie_codec::{TopicFilter, TopicName};
 use smallvec::SmallVec;
 
+use super::Sessions;
+
 /// A deeper filter is described as its first levels, followed by `#`.
 const LEVELS_MAX: usize = 8;
 /// A level with more different names matches any name.
@@ -47,6 +49,12 @@ struct ShapeCounts {
 }
 
 impl FilterSummary {
+    /// Describes the filters for which these sessions queue messages.
+    #[must_use]
+    pub fn of(sessions: &Sessions) -> Self {
+        sessions.interest.summary()
+    }
+
     /// The summary that matches every topic.
     #[must_use]
     pub fn everything() -> Self {

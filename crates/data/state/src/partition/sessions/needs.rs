@@ -110,7 +110,7 @@ impl<T: Tally> NeedsByFilter<T> {
         add: impl Fn(&mut T, Need<'_>),
     ) -> Option<T> {
         if self.revision.origin != sessions.origin {
-            self.reset(sessions.needs_revision(self.partition));
+            self.reset(NeedsRevision::of(sessions, self.partition));
         }
         let partition = self.partition;
         let mut total = T::default();
@@ -146,7 +146,7 @@ impl<T: Tally> NeedsByFilter<T> {
     /// Forgets the tallies, unless they still hold for the messages up to `upto`. A search that
     /// reuses those of an earlier one begins with this.
     pub fn refresh(&mut self, sessions: &Sessions, upto: Position) {
-        let (then, now) = (&self.revision, sessions.needs_revision(self.partition));
+        let (then, now) = (&self.revision, NeedsRevision::of(sessions, self.partition));
         let is_unchanged = then.origin == now.origin
             && then.changes == now.changes
             && then.floors_upto(upto).eq(now.floors_upto(upto));
@@ -238,6 +238,17 @@ impl Tally for bool {
 }
 
 impl NeedsRevision {
+    /// The current revision of the needs for the messages of `partition`.
+    #[must_use]
+    pub fn of(sessions: &Sessions, partition: PartitionId) -> Self {
+        let floor = |stream| sessions.cohorts.floor(stream, partition);
+        Self {
+            origin: sessions.origin.clone(),
+            changes: sessions.changes(),
+            floors: sessions.cohorts.streams().map(floor).collect(),
+        }
+    }
+
     /// A hash that changes when the needs for the messages up to `upto` may have changed. Hashes of
     /// different replicas are not comparable, so the `term` of the replica's leadership is included.
     #[must_use]
@@ -290,38 +301,5 @@ impl InflightSearch {
             *budget = budget.saturating_sub(1 + session.inflight().len());
         }
         Some(std::mem::take(&mut self.found))
-    }
-}
-
-impl Sessions {
-    /// The current revision of the needs for the messages of `partition`.
-    #[must_use]
-    pub fn needs_revision(&self, partition: PartitionId) -> NeedsRevision {
-        let floor = |stream| self.cohorts.floor(stream, partition);
-        NeedsRevision {
-            origin: self.origin.clone(),
-            changes: self.changes(),
-            floors: self.cohorts.streams().map(floor).collect(),
-        }
-    }
-}
-
-/// The tests of the rules read the results of whole searches.
-#[cfg(test)]
-impl Sessions {
-    pub(crate) fn needed_above(
-        &self,
-        partition: PartitionId,
-        topic: &TopicName,
-    ) -> Option<Position> {
-        let mut needs = NeedsByFilter::new(partition);
-        let steps = std::iter::repeat_with(|| needs.step(self, topic, &mut 1, LowestNeed::add));
-        steps.flatten().next()?.above
-    }
-
-    pub(crate) fn inflight_in(&self, partition: PartitionId) -> Vec<Position> {
-        let mut search = InflightSearch::default();
-        let steps = std::iter::repeat_with(|| search.step(self, partition, &mut 1));
-        steps.flatten().take(1).flatten().collect()
     }
 }

@@ -7,6 +7,25 @@ use super::*;
 const SESSIONS: u64 = 48;
 const LAST: Position = Position(u64::MAX);
 
+/// The tests of the rules read the results of whole searches.
+impl Sessions {
+    pub(super) fn needed_above(
+        &self,
+        partition: PartitionId,
+        topic: &TopicName,
+    ) -> Option<Position> {
+        let mut needs = NeedsByFilter::new(partition);
+        let steps = std::iter::repeat_with(|| needs.step(self, topic, &mut 1, LowestNeed::add));
+        steps.flatten().next()?.above
+    }
+
+    pub(super) fn inflight_in(&self, partition: PartitionId) -> Vec<Position> {
+        let mut search = InflightSearch::default();
+        let steps = std::iter::repeat_with(|| search.step(self, partition, &mut 1));
+        steps.flatten().take(1).flatten().collect()
+    }
+}
+
 /// Persistent sessions on `dev/#`, of which the one with the number `n` begins at `since(n)`.
 struct Fleet {
     replica: Replica,
@@ -65,7 +84,7 @@ impl Fleet {
     }
 
     fn digest(&self, upto: u64) -> u64 {
-        let revision = self.replica.state.sessions().needs_revision(THERE);
+        let revision = NeedsRevision::of(self.replica.state.sessions(), THERE);
         revision.digest(1, Position(upto))
     }
 }
