@@ -4,6 +4,7 @@
 //! The partitions enforce their shares in `apply`. The control group cannot: a resumed session needs
 //! its routes, and only its node knows that. So a node refuses growth before it proposes it.
 
+mod backstop;
 mod offer;
 
 use std::collections::BTreeMap;
@@ -11,12 +12,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use magpie_partitions::Config;
 use magpie_partitions::replica_task::Partition;
 use magpie_state::PartitionId;
 use magpie_state::control::{ControlCommand, ControlState, MemoryOffer};
 use magpie_state::partition::{MemoryShare, PartitionState};
 use magpie_task::OpaqueArc;
+use tokio::sync::Notify;
+use tokio::time::Instant;
 
+use self::backstop::{Backstop, Reading};
 use self::offer::Held;
 use crate::group::ControlGroup;
 use crate::this_node::ThisNode;
@@ -34,6 +39,22 @@ pub struct Budget {
     /// The ceiling of the control group, as of the last round.
     ceiling: Arc<AtomicU64>,
     refusals: Arc<ThrottledLog>,
+    lasting: Arc<Lasting>,
+}
+
+/// The latest measurement for the backstop.
+#[derive(Default)]
+struct Lasting {
+    bytes: AtomicU64,
+    /// Starts a round at once.
+    alarming: Notify,
+}
+
+/// The state that a node carries from one offer to the next.
+struct Offers {
+    /// The offer before the backstop has lowered it. An inherited budget continues from this one.
+    whole: Option<MemoryOffer>,
+    backstop: Backstop,
 }
 
 impl Budget {
@@ -43,7 +64,28 @@ impl Budget {
             control: control.clone(),
             ceiling: Arc::new(AtomicU64::new(u64::MAX)),
             refusals: Arc::default(),
+            lasting: Arc::default(),
         }
+    }
+
+    /// Records the measured memory of this node that closing its connections would not free. If the estimates
+    /// explain too little of it, the node lowers its offer.
+    pub fn note_lasting(&self, bytes: u64) {
+        self.lasting.bytes.store(bytes, Ordering::Relaxed);
+        let limit = self.node.config.memory_max;
+        if limit.is_some_and(|it| backstop::is_alarming(bytes, it)) {
+            self.lasting.alarming.notify_one();
+        }
+    }
+
+    /// The names of the members that offer less than their limit allows, whether they are up or not.
+    #[must_use]
+    pub fn lowered_offers(&self) -> Vec<String> {
+        self.control.state(|state| {
+            let members = state.members().iter();
+            let lowered = members.filter(|(id, _)| state.budget(**id).is_some_and(is_lowered));
+            lowered.map(|(_, member)| member.name.clone()).collect()
+        })
     }
 
     /// Whether the control group has no memory for further routes, users and ACL rules.
@@ -110,7 +152,8 @@ impl Budget {
     /// Whether the offer that this node would make covers its data; `None` until that is loaded.
     pub(crate) fn fits_data(&self) -> Option<bool> {
         let held = self.held()?;
-        Some(self.next_offer().is_none_or(|it| held.bytes <= it.bytes))
+        let offer = self.whole_offer(self.stored_offer(), Some(held));
+        Some(offer.is_none_or(|it| held.bytes <= it.bytes))
     }
 
     pub(crate) fn index_bytes(&self, partition: PartitionId) -> Option<u64> {
@@ -120,11 +163,15 @@ impl Budget {
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
         self.control.until_floor().await;
+        let mut offers = None;
         loop {
+            self.offer(&mut offers).await;
             self.update_ceiling();
-            self.offer().await;
             self.report().await;
-            magpie_task::tick(LOOK_EVERY).await;
+            tokio::select! {
+                () = magpie_task::tick(LOOK_EVERY) => {}
+                () = self.lasting.alarming.notified() => {}
+            }
         }
     }
 
@@ -197,13 +244,16 @@ impl Budget {
         Some(held)
     }
 
-    /// The offer that this node should have now; `None` without a limit, or before the first is known.
-    fn next_offer(&self) -> Option<MemoryOffer> {
+    fn stored_offer(&self) -> Option<MemoryOffer> {
+        self.control.state(|it| it.budget(self.node.id()))
+    }
+
+    /// The offer without the backstop that follows the `stored` one; `None` without a limit, or before the first is known.
+    fn whole_offer(&self, stored: Option<MemoryOffer>, held: Option<Held>) -> Option<MemoryOffer> {
         let usual = MemoryOffer {
             bytes: self.node.config.memory_budget()?,
             limit_bytes: self.node.config.memory_max.unwrap_or(0),
         };
-        let stored = self.control.state(|it| it.budget(self.node.id()));
         // A lower limit applies at once, because the node may not get far with the old budget.
         let unknown = || {
             stored.map(|it| {
@@ -214,27 +264,67 @@ impl Budget {
                 }
             })
         };
-        self.held()
-            .map_or_else(unknown, |held| Some(offer::next(usual, stored, held)))
+        held.map_or_else(unknown, |held| Some(offer::next(usual, stored, held)))
     }
 
-    async fn offer(&self) {
-        let node = self.node.id();
-        let offer = self.next_offer();
-        let is_due = self.control.state(|state| {
-            let member = state.members().get(&node);
-            // A node that is fenced, or still replays its log, has nothing to say.
-            member.is_some_and(|it| it.node_incarnation() == self.node.local())
-                && state.budget(node) != offer
-        });
-        if is_due {
-            let bytes = offer.map(|it| it.bytes);
-            tracing::info!(target: LOG, bytes, "offering memory for replicated state");
-            // The next round retries on failure.
-            let _ = self
-                .control
-                .execute(ControlCommand::SetBudget { node, offer })
-                .await;
+    /// The offer that this node should have now.
+    fn next_offer(&self, offers: &mut Offers) -> Option<MemoryOffer> {
+        let held = self.held();
+        offers.whole = self.whole_offer(offers.whole, held);
+        let whole = offers.whole?;
+        if let Some(held) = held {
+            let reading = Reading {
+                limit: whole.limit_bytes,
+                budget: whole.bytes,
+                estimate: held.bytes,
+                lasting: self.lasting.bytes.load(Ordering::Relaxed),
+            };
+            offers.backstop.update(reading, Instant::now());
         }
+        let bytes = offers.backstop.clamp(whole.bytes);
+        Some(MemoryOffer { bytes, ..whole })
     }
+
+    async fn offer(&self, offers: &mut Option<Offers>) {
+        let node = self.node.id();
+        let is_announced = self.control.state(|state| {
+            let member = state.members().get(&node);
+            member.is_some_and(|it| it.node_incarnation() == self.node.local())
+        });
+        // A node that is fenced, or still replays its log, has nothing to say.
+        if !is_announced {
+            return;
+        }
+        let stored = self.stored_offer();
+        let offers = offers.get_or_insert_with(|| {
+            let has_same_limit =
+                |it: &MemoryOffer| Some(it.limit_bytes) == self.node.config.memory_max;
+            let lowered = stored.filter(|it| is_lowered(*it) && has_same_limit(it));
+            Offers {
+                whole: stored,
+                backstop: Backstop::resume(lowered.map(|it| it.bytes)),
+            }
+        });
+        let offer = self.next_offer(offers);
+        if offer == stored {
+            return;
+        }
+        let bytes = offer.map(|it| it.bytes);
+        if offer == offers.whole {
+            tracing::info!(target: LOG, bytes, "offering memory for replicated state");
+        } else {
+            let measured_bytes = self.lasting.bytes.load(Ordering::Relaxed);
+            tracing::warn!(target: LOG, bytes, measured_bytes, "offering less memory for replicated state, because the node uses more than its estimates explain");
+        }
+        // The next round retries on failure.
+        let _ = self
+            .control
+            .execute(ControlCommand::SetBudget { node, offer })
+            .await;
+    }
+}
+
+/// Whether the backstop has lowered an offer below the usual budget of its limit.
+fn is_lowered(offer: MemoryOffer) -> bool {
+    offer.bytes < Config::memory_budget_for(offer.limit_bytes)
 }

@@ -182,12 +182,18 @@ impl Config {
         bytes.min(BUFFER_BYTES_MIN.max(part as usize))
     }
 
-    /// The memory that this node offers for replicated state, in bytes. It depends only on the limit,
-    /// because a ceiling that followed the present use would flap. The rest is for the reserves,
-    /// connections, snapshots and restarts.
+    /// The memory that this node offers for replicated state, in bytes. It depends only on the limit;
+    /// only the backstop follows the measured use. The rest is for the reserves, connections,
+    /// snapshots and restarts.
     pub fn memory_budget(&self) -> Option<u64> {
-        let budget = |limit: u64| (limit.saturating_sub(BASE_MEMORY_BYTES) / 4 * 3).max(limit / 4);
-        FIXED_BUDGET.get().or_else(|| self.memory_max.map(budget))
+        let of_limit = || self.memory_max.map(Self::memory_budget_for);
+        FIXED_BUDGET.get().or_else(of_limit)
+    }
+
+    /// The [budget](Self::memory_budget) of a node with this memory limit.
+    #[must_use]
+    pub fn memory_budget_for(limit: u64) -> u64 {
+        (limit.saturating_sub(BASE_MEMORY_BYTES) / 4 * 3).max(limit / 4)
     }
 
     /// The lowest memory limit that gives this [budget](Self::memory_budget).
@@ -196,7 +202,7 @@ impl Config {
         (BASE_MEMORY_BYTES + budget.div_ceil(3) * 4).min(budget * 4)
     }
 
-    /// The limits of one partition in a cluster with `partitions` partitions, without its share of memory.
+    /// The limits of one partition in a cluster with `partitions` partitions, without its share of memory and its weights.
     pub fn limits(&self, partitions: u16) -> PartitionLimits {
         let settings = self.settings.get();
         let share = |limit: u64| limit.div_ceil(u64::from(partitions.max(1)));
@@ -206,7 +212,7 @@ impl Config {
             retained_max: share(settings.retained_max),
             retained_bytes_max: share(settings.retained_bytes_max.as_u64()),
             keys_max: share(settings.keys_max),
-            memory: None,
+            ..PartitionLimits::default()
         }
     }
 

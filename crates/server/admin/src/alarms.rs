@@ -30,7 +30,7 @@ mod slow;
 mod time;
 mod zones;
 
-pub(crate) use ceiling::of_unfit_replicas;
+pub(crate) use ceiling::{of_lowered_offer, of_unfit_replicas};
 pub(crate) use counters::Counts;
 use counters::RISING;
 pub(crate) use healing::lacking;

@@ -7,6 +7,7 @@
 mod actions;
 mod census;
 pub(crate) mod governor;
+mod lasting;
 mod pressure;
 
 use std::pin::pin;

@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::alarms::{Alarm, Severity};
 use crate::alarms::{
-    Counts, Kind, of_access_limits, of_api_key, of_conflicts, of_files, of_history, of_memory,
-    of_node, of_resenders, of_routes, of_settings, of_sinks, of_slow_node, of_stalled_members,
-    of_time, of_unfit_replicas,
+    Counts, Kind, of_access_limits, of_api_key, of_conflicts, of_files, of_history,
+    of_lowered_offer, of_memory, of_node, of_resenders, of_routes, of_settings, of_sinks,
+    of_slow_node, of_stalled_members, of_time, of_unfit_replicas,
 };
 use crate::error::ApiError;
 use crate::metrics::memory::MemoryUse;
@@ -78,6 +78,8 @@ impl PeerQuery for AlarmsQuery {
         alarms.extend(MemoryUse::of(state).and_then(|it| of_memory(&status.node_name, &it)));
         let unfit = state.cluster()?.budget.unfit_replicas();
         alarms.extend(of_unfit_replicas(&status.node_name, unfit));
+        let lowered = state.cluster()?.budget.lowered_offers();
+        alarms.extend(lowered.iter().map(|it| of_lowered_offer(it)));
         let time = &state.cluster()?.health.time;
         if let Some(standing) = time.standing() {
             alarms.extend(of_time(&status.node_name, standing, time.hold()));

@@ -9,6 +9,7 @@ use magpie_session::Eviction;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::census::{self, CONNECTION_BYTES, Holder, Summary};
+use super::lasting::Lasting;
 use super::{Action, Budget, Level, Memory};
 use crate::handle::Handle;
 use crate::limits::slots::Slots;
@@ -30,13 +31,19 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const LOG_EVERY: Duration = Duration::from_secs(10);
 const ASK_SOCKETS_EVERY: Duration = Duration::from_secs(1);
 
-/// Runs until it is dropped. Without a limit, it returns at once.
-pub(crate) async fn run(memory: Memory, registry: Arc<Registry>, slots: Arc<Slots>) {
+/// Runs until it is dropped. Without a limit, it returns at once. It passes the [lasting](Lasting) memory to `note_lasting`.
+pub(crate) async fn run(
+    memory: Memory,
+    registry: Arc<Registry>,
+    slots: Arc<Slots>,
+    note_lasting: impl Fn(u64),
+) {
     let Some(budget) = &memory.0 else {
         return;
     };
     let mut levels = budget.level.subscribe();
     let mut progress = Progress::new();
+    let mut lasting = Lasting::default();
     let (mut log_at, mut ask_at) = (Instant::now(), Instant::now());
     loop {
         let (began, pressure) = (Instant::now(), budget.pressure());
@@ -49,6 +56,9 @@ pub(crate) async fn run(memory: Memory, registry: Arc<Registry>, slots: Arc<Slot
         census.summary.connection_bytes += slots.connections() as u64 * CONNECTION_BYTES;
         *budget.summary.lock() = std::mem::take(&mut census.summary);
         let used_bytes = budget.sample().used_bytes;
+        if let Some(usage) = memory.usage() {
+            note_lasting(lasting.bytes(&usage, began));
+        }
         memory.note(Action::Close, census.close(budget, used_bytes));
         if began >= log_at && budget.actions.log() {
             log_at = began + LOG_EVERY;

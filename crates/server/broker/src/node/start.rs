@@ -140,7 +140,9 @@ pub(super) fn spawn_tasks(
     task::spawn(gauges);
     if shared.memory.usage().is_some() {
         let slots = Arc::clone(&acceptor.slots);
-        let governing = governor::run(shared.memory.clone(), registry(), slots);
+        let budget = shared.cluster.budget.clone();
+        let note_lasting = move |bytes| budget.note_lasting(bytes);
+        let governing = governor::run(shared.memory.clone(), registry(), slots, note_lasting);
         let stop = stop();
         task::spawn(async move {
             stop.run_until_cancelled(governing).await;
