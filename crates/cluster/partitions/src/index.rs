@@ -36,7 +36,7 @@ use tokio::sync::watch;
 use crate::Config;
 use crate::shared_records::SharedRecords;
 use admission::Admission;
-pub use admission::{MESSAGE_BYTES, TOPIC_BYTES};
+pub use admission::{MESSAGE_BYTES, topic_memory};
 use cache::Cache;
 pub use erased::ErasedKept;
 use follow::Followed;

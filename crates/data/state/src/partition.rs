@@ -18,7 +18,7 @@ pub(crate) mod chats;
 mod command;
 mod erasures;
 mod events;
-mod limits;
+pub(crate) mod limits;
 mod messages;
 mod outbox;
 mod queue;
@@ -61,6 +61,7 @@ pub use limits::memory::StateMemory;
 pub use limits::memory_share::MemoryShare;
 pub use limits::reserve::light_amount_max;
 pub use limits::usage::{HeavyUser, SharedLimit};
+pub use limits::weights::MemoryWeights;
 pub use messages::received::retry_digest;
 pub use messages::retained::{Retained, RetainedMessages};
 pub use messages::scheduled::{Schedule, Scheduled};
@@ -78,7 +79,9 @@ pub use sessions::{
     NeedsRevision, NewestMessage, QueuedMessage, Recipient, Recipients, Sessions, TICK_MS_MAX,
     Tally,
 };
-pub use share_groups::{Assigned, ShareGroup, ShareGroups, ShareMember, ShareMemberId};
+pub use share_groups::{
+    ASSIGNMENT_BYTES, Assigned, ShareGroup, ShareGroups, ShareMember, ShareMemberId,
+};
 
 use magpie_codec::PacketId;
 
@@ -548,6 +551,7 @@ impl PartitionState {
         let emits_events = self.events.is_on();
         self.sessions
             .prepare(partitions, emits_events, self.version);
+        self.sessions.weights = self.limits.weights;
     }
 
     fn change_history(&mut self, index: u64, command: HistoryCommand) {

@@ -32,7 +32,7 @@ mod will;
 pub use close::{CloseCause, Eviction};
 pub use connect::client_id_of;
 pub use connection::Connection;
-pub use connection::footprint::{Footprint, SUBSCRIPTION_BYTES};
+pub use connection::footprint::{Footprint, subscription_bytes};
 pub use established::{is_in_order, is_queue_pair, queue_group, refuses_queue};
 pub use history::{Barrier, LIVE_TOPIC, chat_topic, history_topic};
 pub use inflight::{Published, copies_bytes};

@@ -6,7 +6,7 @@ use magpie_codec::{PacketId, QoS, SubscriptionOptions, TopicFilter};
 
 use crate::inflight::{Inflight, Step};
 use crate::packet_ids::PacketIds;
-use crate::{Published, Token};
+use crate::{Published, Token, subscription_bytes};
 
 /// The state that the server keeps for one client between connections (section 4.1).
 ///
@@ -20,8 +20,8 @@ pub struct Session {
     /// The ids of accepted QoS 2 PUBLISH packets that await PUBREL, as far as this session has seen them.
     pub(crate) received: PacketIds,
     pub(crate) subscriptions: HashMap<TopicFilter, SubscriptionState>,
-    /// The total length of the filters in `subscriptions`.
-    pub(crate) filter_bytes: usize,
+    /// The estimated memory of `subscriptions` in all tables of a node.
+    pub(crate) subscription_bytes: usize,
     pub(crate) expiry_s: u32,
 }
 
@@ -92,7 +92,7 @@ impl Session {
             ..Self::default()
         };
         let filters = session.subscriptions.keys();
-        session.filter_bytes = filters.map(|it| it.as_str().len()).sum();
+        session.subscription_bytes = filters.map(subscription_bytes).sum();
         for Restored {
             packet_id,
             token,
@@ -118,8 +118,9 @@ impl Session {
             Some(state) => self.subscriptions.insert(filter.clone(), state),
             None => self.subscriptions.remove(filter),
         };
-        self.filter_bytes += state.map_or(0, |_| filter.as_str().len());
-        self.filter_bytes -= before.map_or(0, |_| filter.as_str().len());
+        let bytes = subscription_bytes(filter);
+        self.subscription_bytes += state.map_or(0, |_| bytes);
+        self.subscription_bytes -= before.map_or(0, |_| bytes);
     }
 
     /// Returns the unacknowledged deliveries in the order in which they were sent. Released ones are in the order of their PUBREC.

@@ -7,8 +7,8 @@ use std::collections::HashSet;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use magpie_partitions::Config;
-use magpie_partitions::index::{MESSAGE_BYTES, TOPIC_BYTES};
-use magpie_state::partition::PartitionState;
+use magpie_partitions::index::{MESSAGE_BYTES, topic_memory};
+use magpie_state::partition::{MemoryWeights, PartitionState};
 use magpie_state::{Archived, Row, StateMachine as _};
 
 /// The memory of a process besides its states: the program, its caches and its buffers.
@@ -100,13 +100,13 @@ impl Gauge {
         let topic = Archived::of_record(record).map_or(&[][..], |it| it.topic);
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(topic);
         if self.topics.insert(hash) {
-            self.topics_bytes += TOPIC_BYTES + topic.len() as u64;
+            self.topics_bytes += topic_memory(topic.len());
         }
     }
 
     /// The memory of the state that the rows so far add up to.
     pub(crate) fn state_bytes(&self) -> u64 {
-        self.state_bytes + self.slice.memory().total()
+        self.state_bytes + self.slice.memory_by(&MemoryWeights::CURRENT).total()
     }
 
     /// The result, by the rows alone.
@@ -116,7 +116,8 @@ impl Gauge {
 
     /// The result for a `state` that has also applied the entries after the rows.
     pub(crate) fn need_of(&self, state: &PartitionState) -> MemoryNeed {
-        self.need_with(state.memory().total(), state.kept().held().count() as u64)
+        let state_bytes = state.memory_by(&MemoryWeights::CURRENT).total();
+        self.need_with(state_bytes, state.kept().held().count() as u64)
     }
 
     const fn need_with(&self, state_bytes: u64, messages: u64) -> MemoryNeed {

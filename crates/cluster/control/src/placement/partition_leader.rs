@@ -9,7 +9,7 @@ use magpie_partitions::Partitions;
 use magpie_partitions::replica_task::{Partition, outbox_drained_to, propose, uncancelled};
 use magpie_partitions::stream::Done;
 use magpie_state::control::MemberState;
-use magpie_state::partition::{PartitionCommand, PartitionState, PushStep};
+use magpie_state::partition::{MemoryWeights, PartitionCommand, PartitionState, PushStep};
 use magpie_state::{NodeId, NodeIncarnation, PartitionId, Record, Version};
 use magpie_task::OpaqueArc;
 use parking_lot::Mutex;
@@ -150,13 +150,16 @@ impl PartitionLeader {
         let _ = tokio::time::timeout(CHANGE_WITHIN, group.propose(command.encode())).await;
     }
 
-    /// Proposes the configured limits and the share of memory if the state has different ones.
+    /// Proposes the configured limits, the share of memory and its weights if the state has different ones.
     async fn limit(&self, group: &Partition) {
         let Some((partition, partitions)) = group.with_state(PartitionState::configured) else {
             return;
         };
         let mut limits = self.node.config.limits(partitions);
         limits.memory = self.budget.share_of(partition, group);
+        if self.control.allows(Version::MEMORY_WEIGHTS) {
+            limits.weights = MemoryWeights::to_commit();
+        }
         if group.with_state(PartitionState::limits) != limits {
             let command = PartitionCommand::SetLimits(limits).encode();
             // The next round retries on failure.

@@ -12,10 +12,19 @@ use super::topics::Publisher;
 /// The memory of a message, in the index and among the state's kept positions.
 pub const MESSAGE_BYTES: u64 = 64;
 /// The memory of a topic that has messages, besides its name.
-pub const TOPIC_BYTES: u64 = 336;
+const TOPIC_BYTES: u64 = 336;
+/// The part of a name beyond this counts twice. The allocator rounds it up by as much as a quarter,
+/// and the checkpoint's catalog has a copy, which passes through the store's cache.
+const SHORT_NAME_BYTES: usize = 1024;
 /// A publisher with at most the reserve divided by this is light. The messages from before a start
 /// have no known publisher, so there may be no heavier one to compare it with.
 const LIGHT_DIVISOR: u64 = 8;
+
+/// The memory of a topic that has messages, if its name has this length.
+#[must_use]
+pub const fn topic_memory(name_bytes: usize) -> u64 {
+    TOPIC_BYTES + (name_bytes + name_bytes.saturating_sub(SHORT_NAME_BYTES)) as u64
+}
 
 /// The memory of each publisher's messages.
 pub(super) type Amounts = HashMap<Publisher, u64, foldhash::fast::RandomState>;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use magpie_state::partition::{Append, IndexRequest};
 
 use super::PartitionIndex;
-use super::admission::{Admission, Amounts, MESSAGE_BYTES, TOPIC_BYTES};
+use super::admission::{Admission, Amounts, MESSAGE_BYTES, topic_memory};
 use super::topics::Publisher;
 
 /// A measurement visits every topic. The pause after it is this long for each, which is about 50
@@ -40,7 +40,7 @@ impl PartitionIndex {
         let refused = append.refuse_queueable(|request: IndexRequest<'_>| {
             let mut bytes = MESSAGE_BYTES;
             if !followed.index.has_topic(request.topic) {
-                bytes += TOPIC_BYTES + request.topic.as_str().len() as u64;
+                bytes += topic_memory(request.topic.as_str().len());
             }
             if request.is_clearing {
                 admission.admit_clearing(bytes)

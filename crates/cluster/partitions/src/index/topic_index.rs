@@ -33,6 +33,8 @@ const ENTRIES_MAX: Size<usize> = Size::new(2048, "queue page", 2);
 const GONE_MAX: u32 = 4096;
 /// Lost messages that are remembered, to tell sessions of them.
 const LOST_MAX: usize = 16_384;
+/// The most bytes of their topics, which no ceiling counts.
+const LOST_BYTES_MAX: usize = 1 << 20;
 
 /// A message that was found, and where its record is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,6 +90,8 @@ pub(super) struct TopicIndex {
     trimmed: u64,
     /// Messages that a limit removed, the latest of them, in log order.
     lost: VecDeque<(Position, TopicName)>,
+    /// The length of their topics.
+    lost_bytes: usize,
     times: times::Times,
 }
 
@@ -563,5 +567,7 @@ impl From<Placed> for Found {
     }
 }
 
+#[cfg(test)]
+mod memory_tests;
 #[cfg(test)]
 mod tests;

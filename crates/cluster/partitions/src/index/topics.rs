@@ -6,8 +6,8 @@ use std::ops::Bound;
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_state::Position;
 
-use super::admission::{Amounts, MESSAGE_BYTES, TOPIC_BYTES};
 use super::matcher::Matcher;
+use super::admission::{Amounts, MESSAGE_BYTES, topic_memory};
 
 /// The hash of a [`Sender`](magpie_state::partition::Sender).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -19,6 +19,7 @@ pub(super) struct Topics {
     by_name: BTreeMap<TopicName, u32>,
     /// The length of all names.
     name_bytes: usize,
+    charged_bytes: u64,
     topics: Vec<Topic>,
     free: Vec<u32>,
 }
@@ -112,6 +113,7 @@ impl Topics {
             }
         };
         self.name_bytes += name.as_str().len();
+        self.charged_bytes += topic_memory(name.as_str().len());
         self.by_name.insert(name, number);
         number
     }
@@ -140,6 +142,7 @@ impl Topics {
         }
         if let Some(name) = topic.name.take() {
             self.name_bytes -= name.as_str().len();
+            self.charged_bytes -= topic_memory(name.as_str().len());
             self.by_name.remove(&name);
             self.free.push(number);
         }
@@ -196,8 +199,8 @@ impl Topics {
     }
 
     /// The memory of the topics that count against the ceiling. Free numbers do not, because they are used again.
-    pub(super) fn charged_bytes(&self) -> u64 {
-        self.len() as u64 * TOPIC_BYTES + self.name_bytes as u64
+    pub(super) const fn charged_bytes(&self) -> u64 {
+        self.charged_bytes
     }
 
     /// Attributes each topic, and as many of its messages as there are votes, to its main publisher.
@@ -209,7 +212,7 @@ impl Topics {
             };
             let messages = topic.votes.min(topic.kept.count + topic.young.count);
             *amounts.entry(topic.publisher).or_default() +=
-                u64::from(messages) * MESSAGE_BYTES + TOPIC_BYTES + name.as_str().len() as u64;
+                u64::from(messages) * MESSAGE_BYTES + topic_memory(name.as_str().len());
         }
         amounts
     }

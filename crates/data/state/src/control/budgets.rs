@@ -20,6 +20,8 @@ const STEP_DIVISOR: u64 = 64;
 
 // The bytes that one row takes. A route also takes those of its filter.
 pub(super) const ROUTE_BYTES: u64 = 152;
+/// A route of a share group takes this much more, and a second copy of its filter.
+pub(super) const SHARED_ROUTE_BYTES: u64 = 576;
 const USER_BYTES: u64 = 400;
 const RULE_BYTES: u64 = 512;
 const BAN_BYTES: u64 = 256;

@@ -6,8 +6,10 @@
 use magpie_codec::TopicFilter;
 use magpie_router::RouteTable;
 
-use super::budgets::ROUTE_BYTES;
+use super::budgets::{ROUTE_BYTES, SHARED_ROUTE_BYTES};
 use super::{ControlAnswer, ControlState, MemberState, RouteChange, refused, rows};
+use crate::partition::MemoryWeights;
+use crate::partition::limits::weights::Extras;
 use crate::{Incarnation, NodeId, Version};
 
 impl ControlState {
@@ -66,7 +68,12 @@ impl ControlState {
         };
         let before = rows(&self.routes);
         self.routes.set_members(filter, node, members)?;
-        let bytes = ROUTE_BYTES + filter.as_str().len() as u64;
+        // No `apply` reads this estimate, so it needs no committed weights.
+        let levels = MemoryWeights::CURRENT.of(Extras::of_filter(filter.filter()));
+        let mut bytes = ROUTE_BYTES + filter.as_str().len() as u64 + levels;
+        if filter.is_shared() {
+            bytes += SHARED_ROUTE_BYTES + filter.filter().len() as u64;
+        }
         self.route_bytes = self.route_bytes + rows(&self.routes) * bytes - before * bytes;
         Ok(())
     }

@@ -788,7 +788,7 @@ fn a_partition_gets_the_smallest_share_until_that_node_is_removed() {
     assert_eq!(apply(&mut state, routes), ControlAnswer::Done);
     assert_eq!(state.memory(), 100_000);
     // A route counts once, however many nodes have it.
-    for (filter, bytes) in [("a/+", 155), ("$share/g/a/+", 164)] {
+    for (filter, bytes) in [("a/+", 251), ("$share/g/a/+", 839)] {
         for (node, members, counts) in [
             (2, 1, 1),
             (2, 1, 1),

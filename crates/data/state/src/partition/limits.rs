@@ -12,10 +12,11 @@ pub(super) mod memory;
 pub(super) mod memory_share;
 pub(super) mod reserve;
 pub(super) mod usage;
+pub(crate) mod weights;
 
 use bytes::{BufMut, Bytes};
 
-use super::{MemoryShare, PartitionState, table};
+use super::{MemoryShare, MemoryWeights, PartitionState, table};
 use crate::DecodeError;
 use crate::wire::{Decoded, Wire, layout, put_some, read, read_if, read_u64};
 
@@ -35,7 +36,12 @@ pub struct PartitionLimits {
     pub keys_max: u64,
     /// The memory of a replica; `None` if it is unlimited.
     pub memory: Option<MemoryShare>,
+    /// The weights of the estimate that is compared with that share. Since data format 9.
+    pub weights: MemoryWeights,
 }
+
+/// Stands for no share in an encoding that continues with weights.
+const UNLIMITED_SHARE: MemoryShare = MemoryShare::equal(u64::MAX);
 
 layout! { struct MemoryShare { bytes, equal, state_max, index_claim } }
 
@@ -56,6 +62,7 @@ impl Default for PartitionLimits {
             outbox_bytes_max: u64::MAX,
             keys_max: u64::MAX,
             memory: None,
+            weights: MemoryWeights::default(),
         }
     }
 }
@@ -66,10 +73,13 @@ impl Wire for PartitionLimits {
         out.put_u64_le(self.retained_max);
         out.put_u64_le(self.retained_bytes_max);
         out.put_u64_le(self.outbox_bytes_max);
-        if self.keys_max < u64::MAX || self.memory.is_some() {
+        let weights = Some(self.weights).filter(|it| *it != MemoryWeights::default());
+        let memory = self.memory.or_else(|| weights.map(|_| UNLIMITED_SHARE));
+        if self.keys_max < u64::MAX || memory.is_some() {
             out.put_u64_le(self.keys_max);
         }
-        put_some(out, self.memory.as_ref());
+        put_some(out, memory.as_ref());
+        put_some(out, weights.as_ref());
     }
 
     fn read(buf: &mut Bytes, _: &'static str) -> Decoded<Self> {
@@ -79,7 +89,9 @@ impl Wire for PartitionLimits {
             retained_bytes_max: read_u64(buf, "retained bytes limit")?,
             outbox_bytes_max: read_u64(buf, "outbox bytes limit")?,
             keys_max: read_if(!buf.is_empty(), buf, "idempotency key limit")?.unwrap_or(u64::MAX),
-            memory: read_if(!buf.is_empty(), buf, "share of memory")?,
+            memory: read_if(!buf.is_empty(), buf, "share of memory")?
+                .filter(|it| *it != UNLIMITED_SHARE),
+            weights: read_if(!buf.is_empty(), buf, "weights of memory")?.unwrap_or_default(),
         })
     }
 }

@@ -78,6 +78,8 @@ pub struct Sessions {
     effects: Vec<Effect>,
     /// The partition's data format when the current command began.
     version: Version,
+    /// The partition's weights of memory at that time.
+    pub(super) weights: super::MemoryWeights,
     /// Whether events are enabled.
     emits_events: bool,
     pub(super) outbox_space: OutboxSpace,

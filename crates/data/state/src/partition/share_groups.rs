@@ -17,6 +17,7 @@
 mod batches;
 mod derived;
 mod group;
+mod journal;
 mod open;
 mod order;
 mod pause;
@@ -25,16 +26,19 @@ mod row;
 mod too_large;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::ops::Bound;
 
 use bytes::Bytes;
 use magpie_codec::{QoS, TopicFilter, TopicName};
 
-pub use self::derived::Assigned;
-use self::derived::{Derived, MEMBER_BYTES, group_memory, member_memory};
+pub use self::derived::{ASSIGNMENT_BYTES, Assigned};
+use self::derived::{Derived, group_memory, member_memory};
 use self::group::Fate;
 pub use self::group::{ShareGroup, ShareMember};
+use self::journal::Journal;
 pub(super) use self::too_large::TooLarge;
-use super::{Changed, GroupAssignments, OrderedAssignments};
+use super::limits::weights::Extras;
+use super::{Changed, GroupAssignments, MemoryWeights, OrderedAssignments};
 use crate::record::ShareSession;
 use crate::{
     ClientId, DecodeError, Epoch, JoinId, LostTopic, NodeIncarnation, Position, ShareGroupId,
@@ -60,13 +64,8 @@ pub(super) struct Joining {
 
 impl Joining {
     /// The member that this join repeats or replaces.
-    fn find_in<'a>(&self, group: &'a ShareGroup) -> Option<&'a ShareMember> {
-        let mut members = group.members.values();
-        members.find(|member| match (&self.session, &member.session) {
-            (Some(new), Some(known)) => new.client == known.client,
-            (None, None) => member.at == Some(self.at),
-            _ => false,
-        })
+    fn find_in<'a>(&self, group: &'a ShareGroup, derived: &Derived) -> Option<&'a ShareMember> {
+        derived.member_in(group, self.at, self.session.as_ref())
     }
 }
 
@@ -77,8 +76,7 @@ pub struct ShareGroups {
     pub(super) steps: u64,
     groups: BTreeMap<ShareGroupId, ShareGroup>,
     derived: Derived,
-    /// Increases with every change of groups or members, to invalidate derived data. It is not replicated.
-    generation: u64,
+    journal: Journal,
 }
 
 /// The messages of a member that may have been sent at QoS 2.
@@ -109,7 +107,54 @@ impl ShareGroups {
     /// replicas.
     #[must_use]
     pub const fn generation(&self) -> u64 {
-        self.generation
+        self.journal.generation()
+    }
+
+    /// The groups that have begun, ended or changed their members after a [generation](Self::generation), possibly with duplicates.
+    /// Returns `None` if that is too long ago.
+    #[must_use]
+    pub fn changed_since(&self, generation: u64) -> Option<impl Iterator<Item = ShareGroupId>> {
+        self.journal.since(generation)
+    }
+
+    /// The members without a connection, each with its group, in the order in which they joined. They begin after the member `after`,
+    /// and wrap around.
+    pub fn offline_after(
+        &self,
+        after: JoinId,
+    ) -> impl Iterator<Item = (&ShareGroup, &ShareMember)> {
+        let offline = &self.derived.offline;
+        let later = offline.range((Bound::Excluded(after), Bound::Unbounded));
+        later
+            .chain(offline.range(..=after))
+            .filter_map(|it| self.member(*it))
+    }
+
+    /// Looks up a member, with its group.
+    #[must_use]
+    pub fn member(&self, member: JoinId) -> Option<(&ShareGroup, &ShareMember)> {
+        let group = self.groups.get(self.derived.by_join.get(&member)?)?;
+        Some((group, group.members.get(&member)?))
+    }
+
+    /// The number of messages in all groups that were assigned and are not done.
+    #[must_use]
+    pub const fn open_count(&self) -> u64 {
+        self.derived.open_count()
+    }
+
+    /// The estimated memory of the messages that connected members have, with the topics that ordered groups remember.
+    #[must_use]
+    pub fn assigned_memory(&self) -> u64 {
+        self.derived.assigned_memory()
+    }
+
+    /// One member's part of an amount that is divided equally among the connections, and then among the members of each.
+    #[must_use]
+    pub fn part_of(&self, amount: u64, at: ShareMemberId) -> u64 {
+        let connections = &self.derived.by_connection;
+        let joins = connections.get(&at).map_or(1, Vec::len);
+        amount / (connections.len().max(1) * joins) as u64
     }
 
     /// The share groups whose filter can match a topic of this partition.
@@ -200,30 +245,35 @@ impl ShareGroups {
         self.derived.by_connection.keys().map(|at| at.stream)
     }
 
-    pub(super) fn memory(&self) -> u64 {
-        self.derived.memory()
+    pub(super) fn memory(&self, weights: &MemoryWeights) -> u64 {
+        self.derived.memory(weights)
     }
 
     /// The memory of a connection's members, each counted with its group.
-    pub(super) fn memory_of(&self, at: ShareMemberId) -> u64 {
+    pub(super) fn memory_of(&self, at: ShareMemberId, weights: &MemoryWeights) -> u64 {
         let joins = self.derived.by_connection.get(&at).into_iter().flatten();
         let groups = joins.filter_map(|it| self.groups.get(self.derived.by_join.get(it)?));
         groups
-            .map(|it| MEMBER_BYTES + group_memory(&it.filter))
+            .map(|it| new_member_memory(None, weights) + new_group_memory(&it.filter, weights))
             .sum()
     }
 
     /// The memory that a join would add.
-    pub(super) fn growth(&self, filter: &TopicFilter, joining: &Joining) -> u64 {
-        let member = member_memory(joining.session.as_ref());
+    pub(super) fn growth(
+        &self,
+        filter: &TopicFilter,
+        joining: &Joining,
+        weights: &MemoryWeights,
+    ) -> u64 {
+        let member = new_member_memory(joining.session.as_ref(), weights);
         match self
             .derived
             .by_filter
             .get(filter)
             .map(|id| &self.groups[id])
         {
-            None => group_memory(filter) + member,
-            Some(group) => joining.find_in(group).map_or(member, |_| 0),
+            None => new_group_memory(filter, weights) + member,
+            Some(group) => joining.find_in(group, &self.derived).map_or(member, |_| 0),
         }
     }
 
@@ -239,13 +289,13 @@ impl ShareGroups {
             // A slice of the command would pin the whole batch.
             session.client = ClientId(session.client.0.compact());
         }
-        self.generation += 1;
         let founded = ShareGroupId(place);
         let id = *self
             .derived
             .by_filter
             .entry(filter.compact())
             .or_insert(founded);
+        self.journal.note(id);
         if id == founded {
             let mut group = ShareGroup::new(id, filter.compact(), place);
             self.derived.add_group(&mut group);
@@ -257,8 +307,9 @@ impl ShareGroups {
         };
         if joining.in_order {
             group.keep_order(changed);
+            self.derived.recount(group);
         }
-        let known = joining.find_in(group);
+        let known = joining.find_in(group, &self.derived);
         if let (Some(known), Some(new)) = (known, &joining.session)
             && let Some(old) = &known.session
         {
@@ -328,19 +379,13 @@ impl ShareGroups {
         let Some(group) = self.derived.by_filter.get(filter) else {
             return;
         };
-        let group = &self.groups[group];
-        let leaving = group
-            .members
-            .values()
-            .find(|member| match (session, &member.session) {
-                (Some(leaving), Some(known)) => {
-                    leaving.client == known.client
-                        && leaving.session == known.session
-                        && leaving.epoch >= known.epoch
-                }
-                (None, None) => member.at == Some(at),
-                _ => false,
-            });
+        let member = self.derived.member_in(&self.groups[group], at, session);
+        let leaving = member.filter(|member| {
+            let mut sessions = session.into_iter().zip(&member.session);
+            sessions.all(|(leaving, known)| {
+                leaving.session == known.session && leaving.epoch >= known.epoch
+            })
+        });
         if let Some(leaving) = leaving.map(|leaving| leaving.id) {
             let sent = Sent::of(leaving, sent);
             self.remove_member(leaving, changed, |position, qos| match qos {
@@ -379,7 +424,7 @@ impl ShareGroups {
                 });
                 continue;
             }
-            self.generation += 1;
+            self.journal.note(group.id);
             changed.insert(row::member_key(group.id, member));
             self.derived.move_member(known, None);
             group.take_messages(member, &mut self.derived, changed, |position, qos| {
@@ -410,7 +455,7 @@ impl ShareGroups {
         for member in join_ids.unwrap_or_default() {
             let of = self
                 .member(member)
-                .and_then(|member| member.session.as_ref());
+                .and_then(|(_, member)| member.session.as_ref());
             if of.is_some_and(|of| of.session <= session) {
                 self.end_member(member, changed);
             }
@@ -420,7 +465,7 @@ impl ShareGroups {
     /// Removes orphaned members, unless they have joined again since the given epoch.
     pub(super) fn drop_offline(&mut self, join_ids: &[(JoinId, Epoch)], changed: &mut Changed) {
         for (member, epoch) in join_ids {
-            let is_as_seen = self.member(*member).is_some_and(|known| {
+            let is_as_seen = self.member(*member).is_some_and(|(_, known)| {
                 let session = known.session.as_ref();
                 known.at.is_none() && session.is_some_and(|session| session.epoch == *epoch)
             });
@@ -463,11 +508,6 @@ impl ShareGroups {
         }
     }
 
-    fn member(&self, member: JoinId) -> Option<&ShareMember> {
-        let group = self.groups.get(self.derived.by_join.get(&member)?)?;
-        group.members.get(&member)
-    }
-
     /// Removes a member whose session has ended. Its QoS 2 messages must not go to another member [MQTT-4.8.2-5].
     fn end_member(&mut self, member: JoinId, changed: &mut Changed) {
         self.remove_member(member, changed, |_, qos| match qos {
@@ -485,7 +525,7 @@ impl ShareGroups {
         let Some(id) = self.derived.by_join.get(&member).copied() else {
             return;
         };
-        self.generation += 1;
+        self.journal.note(id);
         let group = self.groups.get_mut(&id).expect("a member is of a group");
         group.take_messages(member, &mut self.derived, changed, fate);
         let gone = group.members.remove(&member).expect("indexed");
@@ -523,7 +563,25 @@ impl ShareGroups {
     }
 
     pub(super) fn load(&mut self, key: Bytes, value: Bytes) -> Result<(), DecodeError> {
-        self.generation += 1;
+        self.journal.note_any();
         row::load(&mut self.groups, &mut self.derived, key, value)
     }
+}
+
+/// The most memory that a new group takes, without its members.
+fn new_group_memory(filter: &TopicFilter, weights: &MemoryWeights) -> u64 {
+    let levels = Extras::of_filter(filter.filter());
+    let group = Extras {
+        groups: 1,
+        ..levels + levels
+    };
+    group_memory(filter) + weights.of(group)
+}
+
+fn new_member_memory(session: Option<&ShareSession>, weights: &MemoryWeights) -> u64 {
+    let member = Extras {
+        members: 1,
+        ..Extras::default()
+    };
+    member_memory(session) + weights.of(member)
 }

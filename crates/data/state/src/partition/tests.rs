@@ -231,7 +231,8 @@ impl Replica {
         );
         let rows = sorted(self.state.rows());
         assert_eq!(sorted(twin.rows()), rows);
-        assert_eq!(self.reloaded().memory(), self.state.memory());
+        let estimates = |it: &PartitionState| [it.memory(), it.memory_by(&MemoryWeights::CURRENT)];
+        assert_eq!(estimates(&self.reloaded()), estimates(&self.state));
         for partition in [HERE, THERE] {
             for name in ["a", "a/b", "b", "chat/42"] {
                 let needed =

@@ -223,4 +223,6 @@ impl Version {
     pub const RETAINED_AT_LIMITS: Self = Self(9);
     /// A partition without a majority is marked as unavailable, and stops only its own requests.
     pub const PARTIAL_AVAILABILITY: Self = Self(9);
+    /// The limits of a partition include the weights of its estimate of memory.
+    pub const MEMORY_WEIGHTS: Self = Self(9);
 }

@@ -322,7 +322,7 @@ fn partition_commands() -> Vec<PartitionCommand> {
             retained_bytes_max: 3,
             outbox_bytes_max: u64::MAX,
             keys_max: u64::MAX,
-            memory: None,
+            ..PartitionLimits::default()
         }),
         PartitionCommand::DropQueued {
             losses: [None, Some(EPOCH)]

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use magpie_inbox::{Queue, QueueLock, SHARE_BYTES_MIN};
-use magpie_session::{SUBSCRIPTION_BYTES, Subscription};
+use magpie_session::{Subscription, subscription_bytes};
 use magpie_transport::Stream;
 
 use super::{Driver, buffer_pool};
@@ -121,7 +121,7 @@ pub(super) fn refuses_subscriptions(driver: &Driver, wanted: &[Subscription]) ->
         return false;
     }
     let is_new = |it: &&Subscription| session.subscription(&it.filter).is_none();
-    let size = |it: &Subscription| SUBSCRIPTION_BYTES + it.filter.as_str().len();
+    let size = |it: &Subscription| subscription_bytes(&it.filter);
     let added: usize = wanted.iter().filter(is_new).map(size).sum();
     added > 0 && driver.session.footprint().own + added > pressure.connection_bytes_max()
 }

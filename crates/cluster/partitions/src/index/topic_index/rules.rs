@@ -3,7 +3,7 @@
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_state::Position;
 
-use super::{Age, LOST_MAX, TOPICS_EXAMINED_MAX, TopicIndex};
+use super::{Age, LOST_BYTES_MAX, LOST_MAX, TOPICS_EXAMINED_MAX, TopicIndex};
 
 /// A topic that has kept messages.
 pub(in crate::index) struct KeptTopic<'a> {
@@ -66,10 +66,12 @@ impl TopicIndex {
             let name = self.topics.name(message.topic).cloned();
             let at = self.lost.partition_point(|(lost, _)| *lost < *position);
             if let Some(name) = name {
+                self.lost_bytes += name.as_str().len();
                 self.lost.insert(at, (*position, name));
             }
-            while self.lost.len() > LOST_MAX {
-                self.lost.pop_front();
+            while self.lost.len() > LOST_MAX || self.lost_bytes > LOST_BYTES_MAX {
+                let forgotten = self.lost.pop_front();
+                self.lost_bytes -= forgotten.map_or(0, |(_, name)| name.as_str().len());
             }
         }
         self.forget(positions);

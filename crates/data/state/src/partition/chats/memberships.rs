@@ -29,6 +29,7 @@ use self::page::Terms;
 use self::users::{User, Users};
 use crate::partition::command::answer::{self, Outcome};
 use crate::partition::limits::memory::{Headroom, Weight};
+use crate::partition::limits::weights::Extras;
 use crate::partition::restore::split::Children;
 use crate::partition::sessions::SessionMemory;
 use crate::partition::{Changed, Outbox, PartitionLimits, PartitionState, Sessions, table};
@@ -368,6 +369,14 @@ impl TopicMemberships {
 
     pub(in crate::partition) const fn memory(&self) -> u64 {
         self.users.memory()
+    }
+
+    /// An unconfirmed user counts twice, because its entry has a copy of the name.
+    pub(in crate::partition) fn extras(&self) -> Extras {
+        Extras {
+            users: (2 * self.unconfirmed.len() + self.directory.sessions.user_count()) as u64,
+            ..Extras::default()
+        }
     }
 
     pub(in crate::partition) fn weight(&self, user: &str) -> Weight {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{APPEND, PartitionCommand};
 use crate::Version;
-use crate::partition::{HistoryCommand, PartitionLimits, RecordLimits, SinkCommand};
+use crate::partition::{HistoryCommand, MemoryWeights, PartitionLimits, RecordLimits, SinkCommand};
 
 impl PartitionCommand {
     /// The oldest data format that has this command. Applying it raises the partition to that format, so a released result must never change.
@@ -14,8 +14,9 @@ impl PartitionCommand {
     pub fn version(&self) -> Version {
         match self {
             Self::RaiseVersion { to } => *to,
-            Self::SetLimits(PartitionLimits { sessions_max: _, retained_max: _, retained_bytes_max: _, outbox_bytes_max: _, keys_max, memory }) => {
-                Version::IDEMPOTENCY_KEYS.when(*keys_max < u64::MAX).max(Version::MEMORY_CEILING.when(memory.is_some()))
+            Self::SetLimits(PartitionLimits { sessions_max: _, retained_max: _, retained_bytes_max: _, outbox_bytes_max: _, keys_max, memory, weights }) => {
+                let weights = Version::MEMORY_WEIGHTS.when(*weights != MemoryWeights::default());
+                Version::IDEMPOTENCY_KEYS.when(*keys_max < u64::MAX).max(Version::MEMORY_CEILING.when(memory.is_some())).max(weights)
             }
             // The records of a batch have their own formats.
             Self::Append(_)

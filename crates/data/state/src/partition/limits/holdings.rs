@@ -5,6 +5,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 
 use super::reserve::Usage;
+use super::weights::Extras;
 
 /// The number and the size of each user's rows in one table.
 #[derive(Debug, Clone, Default)]
@@ -12,6 +13,8 @@ pub(crate) struct Holdings {
     by_user: HashMap<Box<[u8]>, Holding, foldhash::fast::RandomState>,
     counts: Amounts,
     sizes: Amounts,
+    /// The length of all names.
+    name_bytes: u64,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -25,7 +28,10 @@ impl Holdings {
     pub(crate) fn add(&mut self, user: &[u8], bytes: usize) {
         let own = match self.by_user.get_mut(user) {
             Some(own) => own,
-            None => self.by_user.entry(user.into()).or_default(),
+            None => {
+                self.name_bytes += user.len() as u64;
+                self.by_user.entry(user.into()).or_default()
+            }
         };
         self.counts.replace(own.count, own.count + 1);
         self.sizes.replace(own.bytes, own.bytes + bytes as u64);
@@ -41,7 +47,17 @@ impl Holdings {
         own.count -= 1;
         own.bytes -= bytes as u64;
         if own.count == 0 {
+            self.name_bytes -= user.len() as u64;
             self.by_user.remove(user);
+        }
+    }
+
+    /// The memory of this table itself.
+    pub(crate) fn extras(&self) -> Extras {
+        Extras {
+            users: self.by_user.len() as u64,
+            text_bytes: self.name_bytes,
+            ..Extras::default()
         }
     }
 

@@ -2,10 +2,11 @@
 //!
 //! `apply` cannot measure memory, because replicas must agree. So each table estimates its size
 //! from its rows. A replica that has loaded the rows must get the same figure as one that has
-//! applied the commands, and a change of an estimate needs a new data format.
+//! applied the commands. The constants of the tables never change; [weights](super::weights) correct them.
 
 use super::holdings::Holdings;
 use super::reserve::light_amount_max;
+use super::weights::MemoryWeights;
 use crate::partition::messages::retained::SLIGHT_GROWTH_BYTES;
 use crate::partition::sessions::{SessionMemory, settle_memory};
 use crate::partition::{PartitionState, ShareMemberId};
@@ -39,7 +40,7 @@ impl StateMemory {
     }
 }
 
-/// The bytes that one record may add to the state.
+/// The bytes that one record may add to the state, before its table's weight scales them.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Headroom(u64);
 
@@ -61,6 +62,15 @@ impl Headroom {
 pub(crate) struct Weight {
     pub(crate) own: u64,
     pub(crate) heaviest: u64,
+}
+
+impl Weight {
+    fn map(self, scale: impl Fn(u64) -> u64) -> Self {
+        Self {
+            own: scale(self.own),
+            heaviest: scale(self.heaviest),
+        }
+    }
 }
 
 /// The memory of messages that the state holds whole.
@@ -98,6 +108,12 @@ impl PartitionState {
     /// The estimated memory of the state. It is the same on all replicas.
     #[must_use]
     pub fn memory(&self) -> StateMemory {
+        self.memory_by(&self.limits.weights)
+    }
+
+    /// The estimate that the state would have with other weights.
+    #[must_use]
+    pub fn memory_by(&self, weights: &MemoryWeights) -> StateMemory {
         // A table whose rows name their users must also appear in `weight_of`.
         let Self {
             sessions,
@@ -132,16 +148,19 @@ impl PartitionState {
             digest: _,
             changed: _,
         } = self;
+        let sessions = SessionMemory(sessions).total(weights) + share_groups.memory(weights);
+        let retained = retained.memory() + weights.of(retained.holdings().extras());
+        let scheduled = scheduled.memory() + weights.of(scheduled.extras());
+        let memberships = topic_memberships.memory() + weights.of(topic_memberships.extras());
+        let keys = keys.memory() + received.memory() + weights.of(received.extras());
+        let pending = outbox.bytes() + events.memory() + connections.memory();
         StateMemory {
-            sessions: SessionMemory(sessions).total() + share_groups.memory(),
-            memberships: topic_memberships.memory(),
-            retained: retained.memory(),
-            scheduled: scheduled.memory(),
-            keys: keys.memory() + received.memory(),
-            pending: outbox.bytes()
-                + events.memory()
-                + connections.memory()
-                + erasures.bytes() as u64,
+            sessions: weights.sessions(sessions),
+            memberships: weights.memberships(memberships),
+            retained: weights.retained(retained),
+            scheduled: weights.scheduled(scheduled),
+            keys: weights.keys(keys),
+            pending: weights.pending(pending + erasures.bytes() as u64),
         }
     }
 
@@ -156,8 +175,9 @@ impl PartitionState {
         };
         let total = self.memory().total();
         let free = share.state_ceiling().saturating_sub(total);
+        let weights = &self.limits.weights;
         if free >= AMPLE_BYTES {
-            return Headroom(free);
+            return Headroom(weights.unscaled(free));
         }
         let weight = self.weight_of(&payer);
         // The index and the partitions that have borrowed each count as one user.
@@ -167,9 +187,12 @@ impl PartitionState {
         let as_light = limit.saturating_sub(total).min(while_light);
         // The other half of the reserve stays with light users.
         let half_reserve = (limit - share.reserve() / 2).saturating_sub(total);
-        let as_replacement = half_reserve.min(self.slight_growth_of(record));
+        let as_replacement = weights
+            .unscaled(half_reserve)
+            .min(self.slight_growth_of(record));
         let credit = self.credit_for(record);
-        Headroom(free.max(as_light).max(as_replacement).max(credit))
+        let as_growth = weights.unscaled(free.max(as_light));
+        Headroom(as_growth.max(as_replacement).max(credit))
     }
 
     /// The bytes that a record may take from the reserve because it replaces a retained message.
@@ -247,21 +270,28 @@ impl PartitionState {
             Payer::User(user) => *user,
             Payer::Connection(_) => "",
         };
-        let weights = [
-            SessionMemory(&self.sessions).weight(user),
-            self.topic_memberships.weight(user),
-            self.retained.weight(user.as_bytes()),
-            self.scheduled.weight(user.as_bytes()),
-            self.keys.weight(user.as_bytes()),
+        let weights = &self.limits.weights;
+        let name = user.as_bytes();
+        let sessions = SessionMemory(&self.sessions).weight(user);
+        let memberships = self.topic_memberships.weight(user);
+        let tables = [
+            sessions.map(|it| weights.sessions(it)),
+            memberships.map(|it| weights.memberships(it)),
+            self.retained.weight(name).map(|it| weights.retained(it)),
+            self.scheduled.weight(name).map(|it| weights.scheduled(it)),
+            self.keys.weight(name).map(|it| weights.keys(it)),
         ];
         // A table that names no users counts as one of its own.
-        let unattributed = self.share_groups.memory().max(self.received.memory());
+        let unattributed = weights.sessions(self.share_groups.memory(weights));
+        let unattributed = unattributed.max(weights.keys(self.received.memory()));
         Weight {
             own: match payer {
-                Payer::User(_) => weights.iter().map(|it| it.own).sum(),
-                Payer::Connection(at) => self.share_groups.memory_of(*at),
+                Payer::User(_) => tables.iter().map(|it| it.own).sum(),
+                Payer::Connection(at) => {
+                    weights.sessions(self.share_groups.memory_of(*at, weights))
+                }
             },
-            heaviest: (weights.iter().map(|it| it.heaviest)).fold(unattributed, u64::max),
+            heaviest: (tables.iter().map(|it| it.heaviest)).fold(unattributed, u64::max),
         }
     }
 }

@@ -10,6 +10,7 @@ use std::collections::HashMap;
 use bytes::{BufMut, Bytes};
 use magpie_codec::{Message, PacketId};
 
+use crate::partition::limits::weights::Extras;
 use crate::partition::{Changed, table};
 use crate::wire::{client_of_key, read_epoch, read_u16, read_u64};
 use crate::{ClientId, DecodeError, Dedup, Epoch, Position, Publish, Version};
@@ -184,6 +185,13 @@ impl Received {
 
     pub(crate) const fn memory(&self) -> u64 {
         self.memory as u64
+    }
+
+    pub(crate) fn extras(&self) -> Extras {
+        Extras {
+            users: self.by_client.len() as u64,
+            ..Extras::default()
+        }
     }
 
     /// The memory with which a client's newest identifier counts against the ceiling. Only a client

@@ -7,6 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::partition::limits::holdings::Holdings;
 use crate::partition::limits::memory::{Headroom, MessageCost, Weight};
+use crate::partition::limits::weights::Extras;
 use crate::partition::{Changed, Rejection, table};
 use crate::wire::{put_some, read, read_if, read_position, read_u64};
 use crate::{
@@ -92,6 +93,13 @@ impl Schedule {
     pub(crate) fn memory(&self) -> u64 {
         let size = self.size();
         COST.of(size.messages, size.bytes)
+    }
+
+    pub(crate) fn extras(&self) -> Extras {
+        Extras {
+            scheduled: self.by_position.len() as u64,
+            ..self.holdings.extras()
+        }
     }
 
     pub(crate) fn weight(&self, user: &[u8]) -> Weight {

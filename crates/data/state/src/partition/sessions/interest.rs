@@ -6,6 +6,7 @@ use magpie_codec::{TopicFilter, TopicName};
 use magpie_router::{FilterMap, Subscribers};
 
 use super::filter_summary::{FilterCounts, FilterSummary};
+use crate::partition::limits::weights::Extras;
 
 /// The memory of a filter, besides its text. All replicas must use the same value.
 const FILTER_BYTES: u64 = 152;
@@ -19,6 +20,8 @@ pub(in super::super) struct Interest {
     unindexed: BTreeMap<TopicFilter, Subscribers<u32, ()>>,
     /// The memory of the distinct filters. Replicas may differ in which of the two maps has one.
     memory: u64,
+    /// The levels of those filters.
+    pub(in super::super) extras: Extras,
 }
 
 impl Interest {
@@ -42,6 +45,7 @@ impl Interest {
         if !self.contains(filter) {
             self.counts.add(filter);
             self.memory += Self::memory_of(filter.as_str());
+            self.extras += Extras::of_filter(filter.as_str());
         }
         if !self.unindexed.contains_key(filter)
             && let Ok((_, subscribers)) =
@@ -73,6 +77,7 @@ impl Interest {
         if !self.contains(filter) {
             self.counts.remove(filter);
             self.memory -= Self::memory_of(filter.as_str());
+            self.extras -= Extras::of_filter(filter.as_str());
         }
     }
 

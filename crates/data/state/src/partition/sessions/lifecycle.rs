@@ -116,8 +116,9 @@ impl Sessions {
             return Err(AttachError::MemoryFull);
         }
         let replaced = known.filter(|_| needs_slot && frees_slot && limits.memory.is_some());
-        let credit_bytes =
-            replaced.map_or(0, |number| self.table.at(number).credit_for_successor());
+        let credit_bytes = replaced.map_or(0, |number| {
+            self.table.at(number).credit_for_successor(&limits.weights)
+        });
         changed.insert(key(&new.client.0));
         let previous = resumed.map(|number| self.table.at(number));
         let previous = Expiry {

@@ -11,6 +11,7 @@ use super::Sessions;
 use super::interest::Interest;
 use super::session::{Session, Subscription};
 use crate::partition::limits::memory::Weight;
+use crate::partition::limits::weights::{Extras, MemoryWeights};
 use crate::{ClientId, partitions_of};
 
 // The bytes that each part takes besides its names and messages. All replicas must use the same values.
@@ -39,8 +40,8 @@ pub(in crate::partition) struct SessionMemory<'a>(pub(in crate::partition) &'a S
 
 impl<'a> SessionMemory<'a> {
     /// It is current after [`settle_memory`], which ends every command.
-    pub(in crate::partition) const fn total(self) -> u64 {
-        self.0.owners.memory() + self.0.interest.memory()
+    pub(in crate::partition) const fn total(self, weights: &MemoryWeights) -> u64 {
+        self.0.owners.memory() + self.0.interest.memory() + weights.of(self.0.interest.extras)
     }
 
     pub(in crate::partition) fn weight(self, user: &str) -> Weight {
@@ -58,7 +59,8 @@ impl<'a> SessionMemory<'a> {
         let session = self.0.table.find(&client.0).map(|it| self.0.table.at(it));
         let credited = session.filter(|it| it.credit_bytes() > 0);
         credited.map_or(0, |it| {
-            it.credit_bytes().saturating_sub(it.charged_subscriptions())
+            it.credit_bytes()
+                .saturating_sub(it.charged_subscriptions(&self.0.weights))
         })
     }
 
@@ -79,7 +81,7 @@ impl<'a> SessionMemory<'a> {
         let filters = memberships.iter().map(|(filter, _)| filter);
         let new = filters.filter(|it| session.position_of(it.as_str()).is_err());
         let partitions = |filter| partitions_of(filter, self.0.partitions).count();
-        new.map(|it| Subscription::memory_of_new(it.as_str(), partitions(it)))
+        new.map(|it| Subscription::memory_of_new(it.as_str(), partitions(it), &self.0.weights))
             .sum()
     }
 }
@@ -104,8 +106,8 @@ impl Session {
     }
 
     /// A client that connects with Clean Start subscribes again, which must not count as growth.
-    pub(super) fn credit_for_successor(&self) -> u64 {
-        self.charged_subscriptions().max(self.credit_bytes())
+    pub(super) fn credit_for_successor(&self, weights: &MemoryWeights) -> u64 {
+        self.charged_subscriptions(weights).max(self.credit_bytes())
     }
 
     fn credit_bytes(&self) -> u64 {
@@ -115,9 +117,9 @@ impl Session {
     }
 
     /// The headroom that its subscriptions would need if they were new.
-    fn charged_subscriptions(&self) -> u64 {
+    fn charged_subscriptions(&self, weights: &MemoryWeights) -> u64 {
         let all = self.subscriptions.iter();
-        all.map(|it| Subscription::memory_of_new(&it.filter, it.since.len()))
+        all.map(|it| Subscription::memory_of_new(&it.filter, it.since.len(), weights))
             .sum()
     }
 
@@ -158,8 +160,9 @@ const fn owner_memory(name: &str) -> usize {
 
 impl Subscription {
     /// The most memory that a new subscription takes, which begins in this many partitions.
-    pub(super) const fn memory_of_new(filter: &str, partitions: usize) -> u64 {
-        Self::memory_of(filter, partitions) as u64 + Interest::memory_of(filter)
+    pub(super) fn memory_of_new(filter: &str, partitions: usize, weights: &MemoryWeights) -> u64 {
+        let in_index = Interest::memory_of(filter) + weights.of(Extras::of_filter(filter));
+        Self::memory_of(filter, partitions) as u64 + in_index
     }
 
     const fn memory_of(filter: &str, partitions: usize) -> usize {

@@ -24,6 +24,13 @@ impl From<Superseded> for SubscribeError {
 }
 
 impl Sessions {
+    /// Whether the client's session is this incarnation, and has a subscription with this filter.
+    #[must_use]
+    pub fn is_subscribed(&self, client: &str, session: Epoch, filter: &str) -> bool {
+        let known = self.table.find(client).map(|it| self.table.at(it));
+        known.is_some_and(|it| it.incarnation == session && it.position_of(filter).is_ok())
+    }
+
     pub(in super::super) fn subscribe(
         &mut self,
         client: &ClientId,
@@ -74,7 +81,9 @@ impl Sessions {
         let mut accepted: Vec<_> = accepted.collect();
         let is_known = |it: &StoredSubscription| session.position_of(it.filter.as_str()).is_ok();
         let new = accepted.iter().filter(|it| !is_known(it));
-        let more = new.map(|it| Subscription::memory_of_new(it.filter.as_str(), it.since.len()));
+        let more = new.map(|it| {
+            Subscription::memory_of_new(it.filter.as_str(), it.since.len(), &self.weights)
+        });
         let fits = !session.is_persistent || headroom.admits(more.sum());
         accepted.retain(|it| fits || is_known(it));
         self.put_subscriptions(number, &accepted, headroom, changed);

@@ -5,14 +5,17 @@ use std::ops::Bound;
 
 use magpie_codec::{QoS, TopicFilter, TopicName};
 
+use super::order::TopicOrder;
 use super::{ShareGroup, ShareMember, ShareMemberId};
+use crate::partition::limits::weights::{Extras, MemoryWeights};
 use crate::partition::sessions::interest::Interest;
 use crate::{ClientId, JoinId, NodeIncarnation, Position, ShareGroupId, ShareSession};
 
 // The bytes that each part takes besides its names. All replicas must use the same values.
 const GROUP_BYTES: u64 = 2048;
-pub(super) const MEMBER_BYTES: u64 = 320;
-const ASSIGNMENT_BYTES: u64 = 160;
+const MEMBER_BYTES: u64 = 320;
+/// The memory of a message that is assigned to a connected member.
+pub const ASSIGNMENT_BYTES: u64 = 160;
 
 /// A message of a share group that is assigned to a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,17 +42,30 @@ pub(super) struct Derived {
     pub(super) by_connection: BTreeMap<ShareMemberId, Vec<JoinId>>,
     /// The joins of each client's persistent session.
     pub(super) by_client: HashMap<ClientId, Vec<JoinId>, foldhash::fast::FixedState>,
+    /// The members without a connection.
+    pub(super) offline: BTreeSet<JoinId>,
     /// The groups that have returned messages, or topics that are behind.
     pub(super) with_returned: BTreeSet<ShareGroupId>,
     /// The [batches](super::batches) of connected members, by node and then by log index.
     batches: BTreeSet<(NodeIncarnation, u64, JoinId)>,
     /// The number of messages in those batches.
     assigned: usize,
+    /// The number of batches, including those of offline members.
+    batch_count: u64,
     by_topic: Interest,
     numbers: HashMap<u32, ShareGroupId, foldhash::fast::FixedState>,
     last_number: u32,
     /// The memory of the groups and their members.
     row_bytes: u64,
+    /// The sum of what each group has [counted](Self::recount).
+    counted: Counted,
+}
+
+/// The amounts of a group that change with its messages.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Counted {
+    open: u64,
+    topics: Extras,
 }
 
 /// The memory of a group without members. Its filter is in three indexes.
@@ -62,8 +78,64 @@ pub(super) fn member_memory(session: Option<&ShareSession>) -> u64 {
 }
 
 impl Derived {
-    pub(super) fn memory(&self) -> u64 {
-        self.row_bytes + self.assigned as u64 * ASSIGNMENT_BYTES
+    pub(super) fn memory(&self, weights: &MemoryWeights) -> u64 {
+        let assigned = self.assigned as u64;
+        let rows = Extras {
+            groups: self.numbers.len() as u64,
+            members: self.by_join.len() as u64,
+            batches: self.batch_count,
+            unassigned: self.counted.open.saturating_sub(assigned),
+            ..Extras::default()
+        };
+        let filters = self.by_topic.extras;
+        // The dispatcher has an index of the filters too.
+        let extras = filters + filters + self.counted.topics + rows;
+        self.row_bytes + assigned * ASSIGNMENT_BYTES + weights.of(extras)
+    }
+
+    pub(super) const fn open_count(&self) -> u64 {
+        self.counted.open
+    }
+
+    pub(super) const fn assigned_memory(&self) -> u64 {
+        self.assigned as u64 * ASSIGNMENT_BYTES + self.counted.topics.text_bytes
+    }
+
+    /// Updates all that is derived from a group's open messages and topics, after they have changed.
+    pub(super) fn recount(&mut self, group: &mut ShareGroup) {
+        let order = group.order.as_deref();
+        if group.returned.is_empty() && order.is_none_or(|it| it.behind.is_empty()) {
+            self.with_returned.remove(&group.id);
+        } else {
+            self.with_returned.insert(group.id);
+        }
+        let new = Counted {
+            open: group.open.len() as u64,
+            topics: order.map(TopicOrder::extras).unwrap_or_default(),
+        };
+        self.uncount(std::mem::replace(&mut group.counted, new));
+        self.counted.open += new.open;
+        self.counted.topics += new.topics;
+    }
+
+    fn uncount(&mut self, old: Counted) {
+        self.counted.open -= old.open;
+        self.counted.topics -= old.topics;
+    }
+
+    /// The member that a group has for the client of a persistent session, or else for a connection without one.
+    pub(super) fn member_in<'a>(
+        &self,
+        group: &'a ShareGroup,
+        at: ShareMemberId,
+        session: Option<&ShareSession>,
+    ) -> Option<&'a ShareMember> {
+        let joins = match session {
+            Some(session) => self.by_client.get(&session.client)?,
+            None => self.by_connection.get(&at)?,
+        };
+        let mut members = joins.iter().filter_map(|it| group.members.get(it));
+        members.find(|it| it.session.is_some() == session.is_some())
     }
 
     /// Adds a group, without its members.
@@ -82,6 +154,7 @@ impl Derived {
         self.row_bytes -= group_memory(&group.filter);
         self.by_filter.remove(&group.filter);
         self.with_returned.remove(&group.id);
+        self.uncount(group.counted);
         self.numbers.remove(&group.number);
         self.by_topic.remove(&group.filter.unshared(), group.number);
     }
@@ -101,6 +174,7 @@ impl Derived {
         self.row_bytes -= member_memory(member.session.as_ref());
         self.by_join.remove(&member.id);
         self.move_join(member.id, member.at, None);
+        self.offline.remove(&member.id);
         if let Some(session) = &member.session
             && let Some(join_ids) = self.by_client.get_mut(&session.client)
         {
@@ -145,12 +219,16 @@ impl Derived {
         }
         if let Some(to) = to {
             self.by_connection.entry(to).or_default().push(member);
+            self.offline.remove(&member);
+        } else {
+            self.offline.insert(member);
         }
     }
 
     /// Gives a member a message that the log entry `index` has assigned to it.
     pub(super) fn put(&mut self, member: &mut ShareMember, index: u64, position: Position) {
         let begins_batch = member.has.insert(index, position);
+        self.batch_count += u64::from(begins_batch);
         if let Some(at) = member.at {
             self.assigned += 1;
             if begins_batch {
@@ -162,6 +240,7 @@ impl Derived {
     /// Undoes [`put`](Self::put).
     pub(super) fn take(&mut self, member: &mut ShareMember, index: u64, position: Position) {
         let ends_batch = member.has.remove(index, position);
+        self.batch_count -= u64::from(ends_batch);
         if let Some(at) = member.at {
             self.assigned -= 1;
             if ends_batch {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use magpie_codec::{QoS, TopicFilter};
 
 use super::batches::Batches;
-use super::derived::Derived;
+use super::derived::{Counted, Derived};
 use super::open::{Open, OpenMessages};
 use super::order::TopicOrder;
 use super::{ShareMemberId, row};
@@ -30,6 +30,8 @@ pub struct ShareGroup {
     pub(super) order: Option<Box<TopicOrder>>,
     /// The group's number in the index of filters. It is local to this replica.
     pub(super) number: u32,
+    /// Its part of the totals in [`Derived`].
+    pub(super) counted: Counted,
 }
 
 /// A member of a share group.
@@ -70,6 +72,7 @@ impl ShareGroup {
             returned: BTreeSet::new(),
             order: None,
             number: 0,
+            counted: Counted::default(),
         }
     }
 
@@ -156,7 +159,7 @@ impl ShareGroup {
             changed.insert(row::group_key(self.id));
             self.next_round(changed);
         }
-        self.note_returned(derived);
+        derived.recount(self);
     }
 
     /// Removes the messages that a member has finished.
@@ -184,7 +187,7 @@ impl ShareGroup {
                 order.release(position);
             }
         }
-        self.note_returned(derived);
+        derived.recount(self);
     }
 
     /// Takes all messages from a member; see [`take_listed`](Self::take_listed).
@@ -228,7 +231,7 @@ impl ShareGroup {
             let known = self.members.get_mut(&member).expect("the caller found it");
             derived.take(known, open.assigned, position);
         }
-        self.note_returned(derived);
+        derived.recount(self);
     }
 
     /// Assigns a member's messages to it again, by the entry at `index`, so that its new connection
@@ -247,15 +250,6 @@ impl ShareGroup {
             derived.put(known, index, position);
             open.assigned = index;
             self.open.insert(position, open, changed);
-        }
-    }
-
-    pub(super) fn note_returned(&self, derived: &mut Derived) {
-        let is_behind = self.order.as_ref().is_some_and(|it| !it.behind.is_empty());
-        if self.returned.is_empty() && !is_behind {
-            derived.with_returned.remove(&self.id);
-        } else {
-            derived.with_returned.insert(self.id);
         }
     }
 }

@@ -12,8 +12,12 @@ use super::derived::Derived;
 use super::group::ShareGroup;
 use super::open::Open;
 use super::row;
+use crate::partition::limits::weights::Extras;
 use crate::partition::{Changed, OrderedAssignments, TopicAssignments};
 use crate::{JoinId, Position};
+
+/// The first nodes of the indexes of an ordered group take as much memory as this many topics.
+const INDEX_TOPICS: u64 = 3;
 
 /// The holder and the progress of each topic.
 #[derive(Debug, Default)]
@@ -28,6 +32,9 @@ pub(super) struct TopicOrder {
     holders: HashMap<TopicName, Holder, foldhash::fast::FixedState>,
     /// The topics that are behind, by their holder; `None` if any member may take them. Derived from the other fields.
     by_holder: BTreeSet<(Option<JoinId>, Position, TopicName)>,
+    /// The length of the topics in `open`, and of those in `behind`.
+    open_bytes: u64,
+    behind_bytes: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -38,18 +45,29 @@ struct Holder {
 }
 
 impl TopicOrder {
+    /// A topic counts for each of its rows, because a replica that loads them has as many copies.
+    pub(super) fn extras(&self) -> Extras {
+        Extras {
+            topics: INDEX_TOPICS + (self.open.len() + self.behind.len()) as u64,
+            text_bytes: self.open_bytes + self.behind_bytes,
+            ..Extras::default()
+        }
+    }
+
     /// Records that a message of `topic` is assigned to `member`.
     pub(super) fn hold(&mut self, position: Position, topic: TopicName, member: JoinId) {
         self.change(&topic, |order| {
             let holder = order.holders.entry(topic.clone());
             holder.or_insert(Holder { member, open: 0 }).open += 1;
         });
+        self.open_bytes += topic.as_str().len() as u64;
         self.open.insert(position, topic);
     }
 
     /// Removes an open message and returns its topic; `None` if it was assigned before the group became ordered.
     pub(super) fn release(&mut self, position: Position) -> Option<TopicName> {
         let topic = self.open.remove(&position)?;
+        self.open_bytes -= topic.as_str().len() as u64;
         self.change(&topic, |order| {
             if let Some(holder) = order.holders.get_mut(&topic) {
                 holder.open -= 1;
@@ -63,13 +81,14 @@ impl TopicOrder {
 
     /// Sets the position after which a topic's messages are unassigned. `None` stands for the group's `next`, as for most topics.
     pub(super) fn set_behind(&mut self, topic: &TopicName, after: Option<Position>) {
-        self.change(topic, |order| match after {
-            Some(after) => {
-                order.behind.insert(topic.clone(), after);
-            }
-            None => {
-                order.behind.remove(topic);
-            }
+        let bytes = topic.as_str().len() as u64;
+        self.change(topic, |order| {
+            let before = match after {
+                Some(after) => order.behind.insert(topic.clone(), after),
+                None => order.behind.remove(topic),
+            };
+            order.behind_bytes += after.map_or(0, |_| bytes);
+            order.behind_bytes -= before.map_or(0, |_| bytes);
         });
     }
 
@@ -108,6 +127,12 @@ impl ShareGroup {
     #[must_use]
     pub fn round(&self) -> u64 {
         self.order.as_ref().map_or(0, |order| order.round)
+    }
+
+    /// The length of the topics of all open messages, if the group is ordered.
+    #[must_use]
+    pub fn open_topic_bytes(&self) -> u64 {
+        self.order.as_ref().map_or(0, |order| order.open_bytes)
     }
 
     /// The member that has open messages of the topic. No other member may receive its next one.
@@ -200,7 +225,7 @@ impl ShareGroup {
         }
         self.next = self.next.max(assignments.upto);
         self.next_round(changed);
-        self.note_returned(derived);
+        derived.recount(self);
     }
 
     fn assign_topic(

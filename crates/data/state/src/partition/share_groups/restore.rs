@@ -42,6 +42,7 @@ impl ShareGroups {
                 next: _,
                 returned: _,
                 number: _,
+                counted: _,
             } = group;
             keys.push(row::group_key(*id));
             keys.extend(members.keys().map(|member| row::member_key(*id, *member)));

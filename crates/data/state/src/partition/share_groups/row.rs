@@ -185,7 +185,6 @@ pub(super) fn load(
                 }
                 None => {
                     group.returned.insert(position);
-                    group.note_returned(derived);
                 }
             }
             group.open.load(position, open);
@@ -200,10 +199,10 @@ pub(super) fn load(
             let after = read_position(&mut value)?;
             let order = group.order.get_or_insert_default();
             order.set_behind(&topic, Some(after));
-            group.note_returned(derived);
         }
         _ => return Err(DecodeError::new("row of a share group", "unknown")),
     }
+    derived.recount(group);
     Ok(())
 }
 

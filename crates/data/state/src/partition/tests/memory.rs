@@ -479,3 +479,31 @@ fn a_full_index_rejects_only_new_messages() {
         "its key is not used up"
     );
 }
+
+#[test]
+fn committed_weights_count_the_levels_of_a_filter() {
+    for memory in [Some(MemoryShare::equal(SHARE_BYTES / 2)), None] {
+        let mut replica = with_sessions();
+        let (epoch, _) = replica.state.sessions().attachment(&client(HEAVY)).unwrap();
+        let deep = |first: &str| {
+            let mut new = subscription("x", QoS::AtLeastOnce, &[(HERE, Position::START)]);
+            new.filter = format!("{first}{}", "/+".repeat(60)).try_into().unwrap();
+            subscribe(HEAVY, epoch, new)
+        };
+        set_share(&mut replica, SHARE_BYTES / 2);
+        assert!(accepts(&mut replica, deep("a")));
+        let before = replica.state.memory().total();
+        assert_eq!(replica.state.version(), Version::MEMORY_CEILING);
+
+        let limits = PartitionLimits {
+            memory,
+            weights: MemoryWeights::CURRENT,
+            ..PartitionLimits::default()
+        };
+        replica.apply(&PartitionCommand::SetLimits(limits));
+        assert_eq!(replica.state.limits(), limits);
+        assert_eq!(replica.state.version(), Version::MEMORY_WEIGHTS);
+        assert!(replica.state.memory().total() > before + 60 * 90);
+        assert_eq!(accepts(&mut replica, deep("b")), memory.is_none());
+    }
+}

@@ -33,7 +33,8 @@ pub(super) fn apply(
                 session,
                 in_order,
             };
-            if headroom.admits(state.share_groups.growth(&filter, &joining)) {
+            let weights = &state.limits.weights;
+            if headroom.admits(state.share_groups.growth(&filter, &joining, weights)) {
                 state.share_groups.join(position, &filter, joining, changed);
             } else {
                 outcome.rejected.push((ordinal, Rejection::MemoryFull));

@@ -18,6 +18,10 @@ pub(super) struct SessionPartitions {
 }
 
 impl SessionPartitions {
+    pub(super) fn user_count(&self) -> usize {
+        self.by_user.len()
+    }
+
     pub(super) fn of(&self, user: &str) -> impl Iterator<Item = PartitionId> + use<'_> {
         let found = (!self.by_user.is_empty()).then(|| self.by_user.get(&UserDigest::of(user)));
         found
