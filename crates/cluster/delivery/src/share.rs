@@ -13,9 +13,13 @@
 mod assignments;
 mod dispatcher;
 mod group_index;
+#[cfg(test)]
+mod kit;
 mod ordered;
 mod pending;
+mod queues;
 mod sweep;
+mod windows;
 
 use std::sync::Arc;
 

@@ -24,8 +24,8 @@ use super::claims::Claims;
 
 /// The topics that are matched against the share groups before other tasks may run.
 const SHARE_STEP: Size<usize> = Size::new(128, "trim", 2);
-/// The most bytes of Topic Names in one query.
-const TOPIC_BYTES_MAX: usize = 1 << 20;
+/// The most bytes of Topic Names in one query. Every leader sends a copy to every partition at once.
+const TOPIC_BYTES_MAX: usize = 256 << 10;
 /// The most topics in one query.
 const TOPICS_MAX: usize = 16_384;
 /// The timeout of one query.

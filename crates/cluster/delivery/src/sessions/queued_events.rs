@@ -29,8 +29,10 @@ const LATE_AFTER: Duration = Duration::from_secs(5);
 /// A new leader starts this many entries back, because its predecessor may not have reported them. It skips trimmed entries,
 /// because their old messages would wake clients a second time.
 const ENTRIES_BACK: u64 = 10_000;
-/// Maximum number of topics in a request, which bounds its size.
+/// Maximum number of topics in a request.
 const TOPICS_MAX: usize = 256;
+/// Maximum bytes of those topics. Every leader sends a copy to every partition at once.
+const TOPIC_BYTES_MAX: usize = 128 << 10;
 /// Maximum number of topics in a command: applying it matches each against all sessions.
 const PROPOSED_MAX: usize = 16;
 /// Maximum number of rounds kept for the second report; further ones are merged.
@@ -144,7 +146,15 @@ async fn report(
     let asking = partitions.asking();
     let topics: Vec<_> = topics.iter().collect();
     let mut failed = BTreeSet::new();
-    for some in topics.chunks(TOPICS_MAX) {
+    let mut rest = &topics[..];
+    while !rest.is_empty() {
+        let mut bytes = 0;
+        let fitting = rest.iter().take(TOPICS_MAX).take_while(|(topic, _)| {
+            bytes += topic.as_str().len();
+            bytes <= TOPIC_BYTES_MAX
+        });
+        let some;
+        (some, rest) = rest.split_at(fitting.count().max(1));
         let replies = (0..partitions.count()).map(|sessions| {
             let request = proto::AwaitRequest {
                 sessions: u32::from(sessions),

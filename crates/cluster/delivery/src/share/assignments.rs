@@ -257,23 +257,23 @@ pub fn serve_assignments(
                 () = chunks.closed() => return,
                 assigned = next_assignments(&group, reader, after) => assigned,
             };
-            let mut deals: Vec<_> = assigned.into_iter().map(to_proto).collect();
-            while !deals.is_empty() {
+            // Each deal has a copy of its filter, so only one chunk is converted at a time.
+            let mut rest = assigned.into_iter();
+            while rest.len() > 0 {
                 let mut bytes = 0;
-                let fitting = deals.iter().take_while(|it| {
+                let fitting = rest.as_slice().iter().take_while(|it| {
                     let fits = bytes < CHUNK_BYTES;
-                    bytes += it.filter.len() + ASSIGNMENT_BYTES;
+                    bytes += it.filter.as_str().len() + ASSIGNMENT_BYTES;
                     fits
                 });
                 let count = fitting.count();
-                let rest = deals.split_off(count);
+                let deals = rest.by_ref().take(count).map(to_proto).collect();
                 // Only the last chunk advances the index, so a reader that loses the stream requests all of them again.
-                let upto = if rest.is_empty() { upto } else { after };
+                let upto = if rest.len() == 0 { upto } else { after };
                 let chunk = proto::DealtChunk { upto, deals };
                 if chunks.send(Ok(chunk)).await.is_err() {
                     return;
                 }
-                deals = rest;
             }
             after = upto;
         }

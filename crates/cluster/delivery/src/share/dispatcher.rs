@@ -4,25 +4,29 @@
 //! proposal is in flight, so messages that commit meanwhile form the next round. Messages are assigned after their commit, so a group receives every
 //! message that follows its first join in the log, whichever leader proposed it.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use magpie_codec::{QoS, TopicName};
+use magpie_failpoint::Size;
 use magpie_metrics::{Gauge, Metric};
+use magpie_partitions::index::PartitionIndex;
 use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_partitions::replica_task::{Partition, propose};
 use magpie_state::partition::{
-    GroupAssignments, OrderedAssignments, PartitionCommand, PartitionState, ShareGroup, ShareMember,
+    GroupAssignments, OrderedAssignments, PartitionCommand, PartitionState, ShareGroup,
 };
 use magpie_state::{PartitionId, Position, ShareGroupId};
 use tokio::time::Instant;
 
 use super::Shares;
-use super::group_index::GroupIndex;
 use super::ordered::{self, TopicQueue};
-use super::pending::{AvailableMember, Pending};
+use super::pending::{AvailableMember, Refill};
+use super::queues::Queues;
 use super::sweep::Sweep;
+use super::windows::Windows;
 use crate::queued::fetch;
 use crate::tail::{Entry, Read, Reader};
 
@@ -34,9 +38,11 @@ const CHECK_EVERY: Duration = Duration::from_millis(10);
 const WAIT_MAX: Duration = Duration::from_millis(500);
 /// The most assignments in one proposal.
 const ASSIGNMENTS_MAX: usize = 8192;
-/// The bytes of messages in one fetch for a group that is not live.
-const FETCH_BYTES: usize = 256 << 10;
-/// The most groups for which one round fetches.
+/// The most bytes of topics in one proposal for ordered groups.
+const TOPIC_BYTES_MAX: Size<usize> = Size::new(512 << 10, "queue page", 40);
+/// The memory for the queues of all groups, unless the node has little.
+const QUEUE_BYTES: Size<usize> = Size::new(8 << 20, "queue page", 400);
+/// The most groups for which one round fetches, and the most topics that are fetched at a time.
 const FETCHES_MAX: usize = 16;
 
 /// The number of assigned but unfinished messages, and the number of messages that are ready to be assigned.
@@ -63,31 +69,15 @@ fn has_groups(state: &PartitionState) -> bool {
     state.share_groups().generation() > 0 && state.share_groups().iter().next().is_some()
 }
 
-/// The members that can be assigned messages, each with its remaining capacity.
-fn with_capacity(group: &ShareGroup, window: usize) -> impl Iterator<Item = (&ShareMember, usize)> {
-    // A declined message is reassigned regardless of the window. To bound that, members that decline get nothing while a connected one has
-    // twice its window.
-    let is_overloaded = |it: &ShareMember| it.at().is_some() && it.open_count() / 2 >= window;
-    let holds_back = group.members().any(is_overloaded);
-    let eligible = group
-        .members()
-        .filter(move |it| !(it.is_paused() || holds_back && it.has_declined()));
-    let capacities = eligible.map(move |it| (it, window.saturating_sub(it.open_count())));
-    capacities.filter(|(_, capacity)| *capacity > 0)
-}
-
 /// A leader's working state for the share groups of its partition. None of it is replicated.
 struct Dispatcher {
     parts: Arc<Shares>,
     partition: PartitionId,
     group: Partition,
     reader: Reader,
-    /// The generation of the state from which `by_topic` and `groups` were built.
-    generation: u64,
-    by_topic: GroupIndex,
-    groups: HashMap<ShareGroupId, Pending>,
-    /// The groups that have queued messages or must fetch some.
-    active: BTreeSet<ShareGroupId>,
+    queues: Queues,
+    /// The last group for which a round has fetched. The next round begins after it, so that all get their turn.
+    last_fetched: Option<ShareGroupId>,
     sweep: Sweep,
     gauges: LeaderGauges,
     reported_at: Instant,
@@ -96,8 +86,14 @@ struct Dispatcher {
 /// One group's input to a round, copied from the state.
 struct GroupWork {
     group: ShareGroupId,
+    /// The state has recorded the messages up to here as assigned or behind.
+    next: Position,
     members: Vec<AvailableMember>,
+    /// The messages that all of them can take together.
+    capacity: usize,
     returned: Vec<(Position, QoS)>,
+    /// The bytes of topics that an ordered group may be assigned.
+    topic_bytes: usize,
     /// The topics to catch up, in an ordered group.
     topics: Vec<(Position, TopicName)>,
     /// The messages that were fetched for those topics.
@@ -108,15 +104,17 @@ impl Dispatcher {
     fn new(parts: Arc<Shares>, partition: PartitionId, group: Partition) -> Self {
         let feed = parts.feeds.of(partition);
         let reader = Reader::new(group.clone(), feed, group.applied());
+        let partitions = &parts.partitions;
+        let queue_bytes = partitions
+            .config
+            .buffer_bytes(QUEUE_BYTES.get(), partitions.count());
         Self {
             parts,
             partition,
             group,
             reader,
-            generation: 0,
-            by_topic: GroupIndex::default(),
-            groups: HashMap::new(),
-            active: BTreeSet::new(),
+            queues: Queues::new(queue_bytes),
+            last_fetched: None,
             sweep: Sweep::default(),
             gauges: LeaderGauges::new(partition, &GAUGES),
             reported_at: Instant::now(),
@@ -128,18 +126,27 @@ impl Dispatcher {
         let mut applied = self.group.watch_applied();
         loop {
             applied.mark_unchanged();
-            self.sync_groups();
-            if self.groups.is_empty() || self.read().await.is_none() {
+            let changes = self
+                .group
+                .with_state(|it| self.queues.changes(it.share_groups()));
+            self.queues.update(changes);
+            if self.queues.is_empty() || self.read().await.is_none() {
                 break;
             }
             self.update_gauges();
             self.sweep
                 .start_if_due(&self.parts, self.partition, &self.group);
             let mut round = self.find_work();
-            self.fetch(&mut round).await;
+            let has_advanced = self.fetch(&mut round).await;
             let assignments = self.assign(&mut round);
             let ordered = self.assign_in_order(&round);
+            self.queues.enforce_budget();
             if assignments.is_empty() && ordered.is_empty() {
+                if has_advanced {
+                    // Further fetches may be due, and no entry would announce them.
+                    tokio::task::yield_now().await;
+                    continue;
+                }
                 tokio::select! {
                     _ = applied.changed() => {}
                     () = tokio::time::sleep(WAIT_MAX) => {}
@@ -160,43 +167,6 @@ impl Dispatcher {
         }
     }
 
-    /// Updates the groups from the state, if groups or members have changed.
-    fn sync_groups(&mut self) {
-        let known = self.generation;
-        let groups = self.group.with_state(|state| {
-            let generation = state.share_groups().generation();
-            let new_queue = |group: &ShareGroup| {
-                let filter = group.filter().unshared();
-                Pending::new(group.id(), filter, group.next(), group.is_in_order())
-            };
-            (generation != known).then(|| {
-                (
-                    generation,
-                    Vec::from_iter(state.share_groups().iter().map(new_queue)),
-                )
-            })
-        });
-        let Some((generation, groups)) = groups else {
-            return;
-        };
-        self.generation = generation;
-        self.by_topic = GroupIndex::default();
-        let mut before = std::mem::take(&mut self.groups);
-        for new in groups {
-            let id = new.group;
-            self.by_topic.insert(new.filter.clone(), id);
-            let known = before.remove(&id);
-            // A group that has become ordered needs a new queue, with topics.
-            let known = known.filter(|known| known.is_in_order == new.is_in_order);
-            let pending = known.unwrap_or(new);
-            if !pending.is_live {
-                self.active.insert(id);
-            }
-            self.groups.insert(id, pending);
-        }
-        self.active.retain(|id| self.groups.contains_key(id));
-    }
-
     /// Reads the newly applied log entries. Returns `None` if the replica has stopped.
     async fn read(&mut self) -> Option<()> {
         let applied = self.group.applied();
@@ -208,10 +178,7 @@ impl Dispatcher {
                 }
                 Read::Gap { upto } => {
                     self.reader.pass_over(upto);
-                    for (id, pending) in &mut self.groups {
-                        pending.handle_gap(before);
-                        self.active.insert(*id);
-                    }
+                    self.queues.handle_gap(before);
                 }
                 Read::Stopped => return None,
             }
@@ -222,136 +189,124 @@ impl Dispatcher {
     fn handle_entry(&mut self, entry: &Entry) {
         // A publisher's burst lies together in the entry, and its topic is matched once.
         for burst in entry.queueable().chunk_by(|a, b| a.1.topic == b.1.topic) {
-            let topic = &burst[0].1.topic;
-            self.by_topic.for_each_match(topic, |id| {
-                if let Some(pending) = self.groups.get_mut(&id).filter(|it| it.is_live) {
-                    for (position, message) in burst {
-                        pending.handle_message(*position, message.qos, topic);
-                    }
-                    self.active.insert(id);
-                }
-            });
+            let messages = burst.iter().map(|(position, it)| (*position, it.qos));
+            self.queues.handle_burst(&burst[0].1.topic, messages);
         }
     }
 
     /// Finds the groups that have messages to assign and an available member.
     fn find_work(&mut self) -> Vec<GroupWork> {
         let window = self.parts.partitions.config.settings.get().share_window;
-        let out_of_service = self.parts.members.out_of_service();
+        let nodes = &self.parts.members;
+        let out_of_service = nodes.out_of_service();
         let mut all_offline = Vec::new();
-        let round = self.group.with_state(|state| {
+        let mut round = Vec::new();
+        self.group.with_state(|state| {
+            let windows = Windows::new(state, window);
             let returned = state.share_groups().with_returned().map(ShareGroup::id);
-            let concerned: BTreeSet<_> = returned.chain(self.active.iter().copied()).collect();
-            let groups = concerned
+            let concerned: BTreeSet<_> = returned.chain(self.queues.active()).collect();
+            for group in concerned
                 .into_iter()
-                .filter_map(|id| state.share_groups().get(id));
-            let round = groups.map(|group| {
+                .filter_map(|id| state.share_groups().get(id))
+            {
                 if group.members().all(|member| member.at().is_none()) {
                     all_offline.push((group.id(), group.next()));
+                    continue;
                 }
-                let reachable = with_capacity(group, window).filter_map(|(member, capacity)| {
-                    let at = member
-                        .at()
-                        .filter(|at| !out_of_service.contains(&at.stream.node))?;
-                    self.parts
-                        .members
-                        .is_reachable(at.stream)
-                        .then_some(AvailableMember {
-                            member: member.id(),
-                            capacity,
-                        })
-                });
-                let members: Vec<_> = reachable.collect();
-                GroupWork {
-                    group: group.id(),
-                    returned: group.returned().take(ASSIGNMENTS_MAX).collect(),
-                    topics: match group.is_in_order() {
-                        true => ordered::topics_behind(group, &members),
-                        false => Vec::new(),
-                    },
-                    queues: Vec::new(),
-                    members,
-                }
-            });
-            round
-                .filter(|work| !work.members.is_empty())
-                .collect::<Vec<_>>()
+                let reachable = windows
+                    .with_capacity(group)
+                    .filter_map(|(member, capacity)| {
+                        let at = member
+                            .at()
+                            .filter(|at| !out_of_service.contains(&at.stream.node))?;
+                        let member = member.id();
+                        nodes
+                            .is_reachable(at.stream)
+                            .then_some(AvailableMember { member, capacity })
+                    });
+                round.extend(GroupWork::new(group, reachable.collect(), &windows));
+            }
         });
         for (id, next) in all_offline {
-            // A join changes the generation, which makes the group active again.
-            self.active.remove(&id);
-            if let Some(pending) = self.groups.get_mut(&id) {
-                pending.suspend(next);
-            }
+            self.queues.suspend(id, next);
         }
+        let served = round.partition_point(|it| Some(it.group) <= self.last_fetched);
+        round.rotate_left(served);
         round
     }
 
-    /// Fetches messages for topics that are behind and for groups that are not live.
-    async fn fetch(&mut self, round: &mut [GroupWork]) {
-        let Some(index) = self.parts.partitions.groups.index(self.partition) else {
-            return;
+    /// Fetches messages for topics that are behind and for groups that are not live. Returns whether the queue of any group has advanced.
+    async fn fetch(&mut self, round: &mut [GroupWork]) -> bool {
+        let partition = self.partition;
+        let Some(index) = self.parts.partitions.groups.index(partition) else {
+            return false;
         };
-        let read = Position::end_of(self.reader.position());
-        let mut fetches = 0;
-        for work in round.iter_mut() {
+        for work in round.iter_mut().filter(|it| !it.topics.is_empty()) {
             let topics = std::mem::take(&mut work.topics).into_iter();
-            let topics =
-                topics.map(|(after, topic)| ordered::fetch(&index, self.partition, after, topic));
-            let queues = futures::future::join_all(topics).await;
-            work.queues = queues.into_iter().flatten().collect();
-        }
-        for work in round {
-            let pending = self.groups.get_mut(&work.group);
-            let Some((pending, after)) = pending
-                .and_then(|it| Some((it.fetch_after()?, it)))
-                .map(|(after, it)| (it, after))
-            else {
-                continue;
-            };
-            if fetches == FETCHES_MAX {
-                return;
-            }
-            fetches += 1;
-            let filters = [pending.filter.clone()];
-            match index.fetch(&filters, after, FETCH_BYTES).await {
-                Ok(fetched) => {
-                    let upto = fetched.upto;
-                    let items = fetch::Fetched::new(self.partition, &fetched).items;
-                    let items = items.iter();
-                    let items = items.map(|item| (item.position, item.qos, &item.message.topic));
-                    pending.handle_fetched(items, upto, read);
-                }
-                Err(error) => {
-                    tracing::debug!(target: LOG, partition = %self.partition, %error, "fetching the queue of a share group failed");
-                }
+            let fetches =
+                topics.map(|(after, topic)| ordered::fetch(&index, partition, after, topic));
+            let mut queues = futures::stream::iter(Vec::from_iter(fetches)).buffered(FETCHES_MAX);
+            while let Some(queue) = queues.next().await {
+                work.queues.extend(queue);
             }
         }
+        let part_bytes = self.queues.part_bytes();
+        let due = round.iter().filter_map(|work| {
+            let refill = self.queues.change(work.group, |pending| {
+                pending.remove_assigned(work.next);
+                pending.refill(part_bytes, work.capacity)
+            });
+            Some((work.group, refill??))
+        });
+        let mut has_advanced = false;
+        for (group, refill) in Vec::from_iter(due.take(FETCHES_MAX)) {
+            self.last_fetched = Some(group);
+            has_advanced |= self.refill(&index, group, refill).await == Some(true);
+        }
+        has_advanced
+    }
+
+    /// Returns whether the queue has advanced, or `None` if the fetch has failed.
+    async fn refill(
+        &mut self,
+        index: &PartitionIndex,
+        group: ShareGroupId,
+        refill: Refill,
+    ) -> Option<bool> {
+        let filters = [self.queues.get(group)?.filter.clone()];
+        let fetched = index.fetch(&filters, refill.after, refill.bytes).await;
+        let fetched = fetched.inspect_err(|error| {
+            tracing::debug!(target: LOG, partition = %self.partition, %error, "fetching the queue of a share group failed");
+        });
+        let fetched = fetched.ok()?;
+        let read = Position::end_of(self.reader.position());
+        let items = fetch::Fetched::new(self.partition, &fetched).items;
+        self.queues.change(group, |pending| {
+            let messages = items
+                .iter()
+                .map(|it| (it.position, it.qos, &it.message.topic));
+            pending.note_fetch(items.len(), fetched.records.bytes());
+            pending.handle_fetched(messages, fetched.upto, read);
+            pending.cut(refill.length);
+            pending.is_live || pending.upto > refill.after
+        })
     }
 
     fn assign(&mut self, round: &mut [GroupWork]) -> Vec<GroupAssignments> {
         let read = Position::end_of(self.reader.position());
-        let (mut assignments, mut remaining) = (Vec::new(), ASSIGNMENTS_MAX);
+        let mut assignments = Vec::new();
+        let mut remaining = ASSIGNMENTS_MAX;
         for work in round {
-            let Some(pending) = self.groups.get_mut(&work.group) else {
-                continue;
-            };
             let returned = std::mem::take(&mut work.returned);
             let returned_count = returned.len();
-            let limit = match pending.is_in_order {
-                // Messages that were first assigned before the group became ordered may go to any member.
-                true => remaining.min(returned_count),
-                false => remaining,
-            };
-            let assigned = pending.assign(returned, &mut work.members, limit, read);
-            if let Some(assigned) = assigned {
+            let assigned = self.queues.change(work.group, |pending| {
+                pending.assign(returned, &mut work.members, remaining, read)
+            });
+            if let Some(assigned) = assigned.flatten() {
                 remaining -= assigned.assignments.len();
                 let reassigned = assigned.assignments.len().min(returned_count) as u64;
                 magpie_metrics::SHARE_REDELIVERED_TOTAL.increment(reassigned);
                 assignments.push(assigned);
-            }
-            if !pending.is_in_order && pending.ready() == 0 && pending.is_live {
-                self.active.remove(&work.group);
             }
         }
         assignments
@@ -360,18 +315,23 @@ impl Dispatcher {
     /// Plans the assignments of the ordered groups, all from one version of the state.
     fn assign_in_order(&mut self, round: &[GroupWork]) -> Vec<OrderedAssignments> {
         let read = Position::end_of(self.reader.position());
-        let (group, groups, active) = (&self.group, &mut self.groups, &mut self.active);
-        group.with_state(|state: &PartitionState| {
+        let queues = &mut self.queues;
+        self.group.with_state(|state: &PartitionState| {
             let mut assignments = Vec::new();
+            let mut remaining = TOPIC_BYTES_MAX.get();
             for work in round {
-                let pending = groups.get_mut(&work.group).filter(|it| it.is_in_order);
-                let (Some(pending), Some(known)) = (pending, state.share_groups().get(work.group))
+                let is_in_order = queues.get(work.group).is_some_and(|it| it.is_in_order);
+                let Some(known) = state.share_groups().get(work.group).filter(|_| is_in_order)
                 else {
                     continue;
                 };
-                assignments.extend(pending.plan(known, &work.queues, &work.members, read));
-                if pending.ready() == 0 && pending.is_live {
-                    active.remove(&work.group);
+                let granted = work.topic_bytes.min(remaining);
+                let plan = queues.change(work.group, |pending| {
+                    pending.plan(known, &work.queues, &work.members, read, granted)
+                });
+                if let Some(plan) = plan.flatten() {
+                    remaining = remaining.saturating_sub(ordered::topic_bytes(&plan));
+                    assignments.push(plan);
                 }
             }
             assignments
@@ -384,11 +344,39 @@ impl Dispatcher {
             return;
         }
         self.reported_at = Instant::now();
-        let open: usize = self.group.with_state(|state: &PartitionState| {
-            let groups = state.share_groups().iter();
-            groups.map(ShareGroup::open_count).sum()
-        });
-        let pending: usize = self.groups.values().map(Pending::ready).sum();
-        self.gauges.set([open as u64, pending as u64]);
+        let open = self.group.with_state(|it| it.share_groups().open_count());
+        self.gauges.set([open, self.queues.messages() as u64]);
+    }
+}
+
+impl GroupWork {
+    /// Returns `None` if the group can be assigned nothing.
+    fn new(
+        group: &ShareGroup,
+        members: Vec<AvailableMember>,
+        windows: &Windows<'_>,
+    ) -> Option<Self> {
+        let capacities = members.iter().map(|it| it.capacity);
+        let capacity = capacities
+            .fold(0, usize::saturating_add)
+            .min(ASSIGNMENTS_MAX);
+        if capacity == 0 {
+            return None;
+        }
+        let topic_bytes = windows.topic_bytes(group);
+        (topic_bytes > 0).then(|| Self {
+            group: group.id(),
+            next: group.next(),
+            capacity,
+            returned: group.returned().take(capacity).collect(),
+            topic_bytes,
+            topics: if group.is_in_order() {
+                ordered::topics_behind(group, &members)
+            } else {
+                Vec::new()
+            },
+            queues: Vec::new(),
+            members,
+        })
     }
 }

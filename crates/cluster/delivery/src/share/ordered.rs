@@ -75,20 +75,31 @@ pub(super) async fn fetch(
     })
 }
 
+/// The bytes of topics that a plan adds to its proposal, or to the state if that is more.
+pub(super) fn topic_bytes(plan: &OrderedAssignments) -> usize {
+    let topics = plan.topics.iter();
+    topics
+        .map(|it| it.topic.as_str().len() * it.messages.len().max(1))
+        .sum()
+}
+
 impl Pending {
     /// Plans the assignments: first for the topics that are behind, then for the queued messages. The dispatcher has read the log up to `read`.
-    /// Returns `None` if the state would not change.
+    /// It stops once the topics of its messages reach `topic_bytes`. Returns `None` if the state would not change.
     pub(super) fn plan(
         &mut self,
         group: &ShareGroup,
         behind: &[TopicQueue],
         members: &[AvailableMember],
         read: Position,
+        topic_bytes: usize,
     ) -> Option<OrderedAssignments> {
         self.remove_assigned(group.next());
+        let mut turn = self.turn;
         let mut plan = Plan {
             group,
-            capacities: Capacities::new(members, &mut self.turn),
+            capacities: Capacities::new(members, &mut turn),
+            topic_bytes,
             topics: HashMap::default(),
             upto: group.next(),
         };
@@ -96,7 +107,7 @@ impl Pending {
             plan.catch_up(topic);
         }
         let mut examined = 0;
-        for ready in &self.ready {
+        for ready in self.iter() {
             let Some(topic) = &ready.topic else {
                 break;
             };
@@ -105,11 +116,12 @@ impl Pending {
             }
             examined += 1;
         }
-        if examined == self.ready.len() {
+        if examined == self.ready() {
             let is_read = if self.is_live { read } else { Position::START };
             plan.upto = plan.upto.max(self.upto).max(is_read);
         }
         let (upto, topics) = (plan.upto, plan.topics);
+        self.turn = turn;
         (examined > 0 || !topics.is_empty()).then(|| OrderedAssignments {
             group: group.id(),
             round: group.round(),
@@ -117,19 +129,13 @@ impl Pending {
             topics: topics.into_values().collect(),
         })
     }
-
-    /// Removes the queued messages up to `next`, which the state has recorded as assigned or behind.
-    fn remove_assigned(&mut self, next: Position) {
-        while self.ready.front().is_some_and(|it| it.position <= next) {
-            self.ready.pop_front();
-        }
-        self.upto = self.upto.max(next);
-    }
 }
 
 struct Plan<'a> {
     group: &'a ShareGroup,
     capacities: Capacities<'a>,
+    /// The bytes of topics that may still be assigned. The state and the proposal both hold them.
+    topic_bytes: usize,
     topics: HashMap<TopicName, TopicAssignments>,
     upto: Position,
 }
@@ -137,7 +143,7 @@ struct Plan<'a> {
 impl Plan<'_> {
     fn catch_up(&mut self, behind: &TopicQueue) {
         let (group, topic) = (self.group, &behind.topic);
-        if group.behind(topic) != Some(behind.after) {
+        if self.topic_bytes == 0 || group.behind(topic) != Some(behind.after) {
             return;
         }
         let upto = group.next();
@@ -147,7 +153,8 @@ impl Plan<'_> {
         let Some(member) = holder else {
             return;
         };
-        let assigned = self.capacities.take(member, due.len());
+        let fitting = self.topic_bytes.div_ceil(topic.as_str().len());
+        let assigned = self.capacities.take(member, due.len().min(fitting));
         let is_complete = assigned == due.len();
         let after = if is_complete {
             behind.upto.min(upto)
@@ -161,13 +168,14 @@ impl Plan<'_> {
             behind: (after < upto).then_some(after),
         };
         if assignments.behind != Some(behind.after) {
+            self.spend(topic, assigned.max(1));
             self.topics.insert(topic.clone(), assignments);
         }
     }
 
-    /// Assigns one queued message, or leaves its topic behind. Returns false if no member has capacity.
+    /// Assigns one queued message, or leaves its topic behind. Returns false if the plan is full.
     fn assign(&mut self, topic: &TopicName, position: Position, qos: QoS) -> bool {
-        if self.capacities.is_exhausted() {
+        if self.capacities.is_exhausted() || self.topic_bytes == 0 {
             return false;
         }
         let planned = self.topics.get(topic);
@@ -187,6 +195,7 @@ impl Plan<'_> {
             return false;
         };
         self.upto = position;
+        self.spend(topic, 1);
         let fits = self.capacities.take(member, 1) == 1;
         let assignments = self.topics.entry(topic.clone());
         let assignments = assignments.or_insert_with(|| TopicAssignments {
@@ -202,6 +211,12 @@ impl Plan<'_> {
             assignments.behind = Some(Position(position.0 - 1));
         }
         true
+    }
+
+    fn spend(&mut self, topic: &TopicName, messages: usize) {
+        self.topic_bytes = self
+            .topic_bytes
+            .saturating_sub(messages * topic.as_str().len());
     }
 }
 

@@ -13,6 +13,8 @@ use magpie_state::{JoinId, Position, ShareGroupId};
 const READY_MAX: usize = 8192;
 /// A group that is not live fetches more messages when its queue is shorter than this.
 const READY_LOW: usize = 512;
+/// The most bytes of messages in one fetch.
+const FETCH_BYTES: usize = 256 << 10;
 
 /// The unassigned messages of one group.
 pub(super) struct Pending {
@@ -20,7 +22,11 @@ pub(super) struct Pending {
     /// The filter, without its `$share/NAME/` prefix.
     pub(super) filter: TopicFilter,
     pub(super) is_in_order: bool,
-    pub(super) ready: VecDeque<Ready>,
+    ready: VecDeque<Ready>,
+    /// The length of the topics in `ready`.
+    topic_bytes: usize,
+    /// The mean size of the records in the last fetch.
+    record_bytes: usize,
     /// `ready` has every unassigned message of the group up to this position.
     pub(super) upto: Position,
     /// Whether messages are queued as the dispatcher reads the log. Otherwise they are fetched through the topic index.
@@ -36,6 +42,22 @@ pub(super) struct Ready {
     pub(super) qos: QoS,
     /// Set only for an ordered group.
     pub(super) topic: Option<TopicName>,
+}
+
+impl Ready {
+    fn topic_bytes(&self) -> usize {
+        self.topic.as_ref().map_or(0, |it| it.as_str().len())
+    }
+}
+
+/// A read through the topic index that refills a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Refill {
+    pub(super) after: Position,
+    /// The bytes of records to read.
+    pub(super) bytes: usize,
+    /// The most messages that the queue should have afterwards.
+    pub(super) length: usize,
 }
 
 /// A member that can be assigned messages.
@@ -59,6 +81,8 @@ impl Pending {
             filter,
             is_in_order,
             ready: VecDeque::new(),
+            topic_bytes: 0,
+            record_bytes: FETCH_BYTES,
             upto: next,
             is_live: false,
             turn: 0,
@@ -76,23 +100,38 @@ impl Pending {
             self.is_live = false;
             return;
         }
-        let ready = self.entry(position, qos, topic);
-        self.ready.push_back(ready);
+        self.push(position, qos, topic);
         self.upto = position;
     }
 
-    fn entry(&self, position: Position, qos: QoS, topic: &TopicName) -> Ready {
-        Ready {
+    fn push(&mut self, position: Position, qos: QoS, topic: &TopicName) {
+        let ready = Ready {
             position,
             qos,
             // A slice would pin the whole log entry.
             topic: self.is_in_order.then(|| topic.compact()),
-        }
+        };
+        self.topic_bytes += ready.topic_bytes();
+        self.ready.push_back(ready);
     }
 
-    /// The position after which messages should be fetched, or `None` if no fetch is needed.
-    pub(super) fn fetch_after(&self) -> Option<Position> {
-        (!self.is_live && self.ready.len() < READY_LOW).then_some(self.upto)
+    /// The fetch that is due, if the queue may take `part_bytes` and the members can take `capacity` messages at once.
+    pub(super) fn refill(&self, part_bytes: usize, capacity: usize) -> Option<Refill> {
+        let entry_bytes = size_of::<Ready>() + self.topic_bytes / self.ready.len().max(1);
+        let length = (part_bytes / entry_bytes).max(capacity);
+        let is_low = self.ready.len() < READY_LOW.min(length.div_ceil(2));
+        (!self.is_live && is_low).then(|| Refill {
+            after: self.upto,
+            bytes: FETCH_BYTES.min(length.saturating_mul(self.record_bytes)),
+            length,
+        })
+    }
+
+    /// Notes the size of a fetch, so that the next one reads no more than the queue keeps.
+    pub(super) fn note_fetch(&mut self, messages: usize, bytes: usize) {
+        if messages > 0 {
+            self.record_bytes = bytes.div_ceil(messages);
+        }
     }
 
     /// Queues fetched messages, which are complete up to `upto`. The dispatcher has read the log up to `read`.
@@ -104,8 +143,7 @@ impl Pending {
     ) {
         for (position, qos, topic) in messages {
             if position > self.upto {
-                let ready = self.entry(position, qos, topic);
-                self.ready.push_back(ready);
+                self.push(position, qos, topic);
             }
         }
         self.upto = self.upto.max(upto);
@@ -123,6 +161,7 @@ impl Pending {
     /// Frees the queue of a group without connected members. Its messages after `next` stay in the log.
     pub(super) fn suspend(&mut self, next: Position) {
         self.ready = VecDeque::new();
+        self.topic_bytes = 0;
         self.upto = next;
         self.is_live = false;
     }
@@ -130,6 +169,49 @@ impl Pending {
     /// The number of queued messages.
     pub(super) fn ready(&self) -> usize {
         self.ready.len()
+    }
+
+    /// The queued messages, oldest first.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Ready> {
+        self.ready.iter()
+    }
+
+    /// The memory of the queue.
+    pub(super) fn bytes(&self) -> usize {
+        self.ready.capacity() * size_of::<Ready>() + self.topic_bytes
+    }
+
+    /// Reduces the [memory](Self::bytes) to at most `bytes_max`.
+    pub(super) fn cut_to_bytes(&mut self, bytes_max: usize) {
+        if self.bytes() <= bytes_max {
+            return;
+        }
+        let mut bytes = 0;
+        let fitting = self.ready.iter().take_while(|it| {
+            bytes += size_of::<Ready>() + it.topic_bytes();
+            bytes <= bytes_max
+        });
+        self.cut(fitting.count());
+        self.ready.shrink_to_fit();
+    }
+
+    /// Keeps only the oldest `count` messages. The others must be fetched again.
+    pub(super) fn cut(&mut self, count: usize) {
+        let Some(first_cut) = self.ready.get(count) else {
+            return;
+        };
+        self.upto = Position(first_cut.position.0 - 1);
+        self.is_live = false;
+        let cut = self.ready.drain(count..);
+        self.topic_bytes -= cut.map(|it| it.topic_bytes()).sum::<usize>();
+    }
+
+    /// Removes the queued messages up to `next`, which the state has recorded as assigned or behind.
+    pub(super) fn remove_assigned(&mut self, next: Position) {
+        while let Some(assigned) = self.ready.pop_front_if(|it| it.position <= next) {
+            self.topic_bytes -= assigned.topic_bytes();
+        }
+        self.upto = self.upto.max(next);
     }
 
     /// Assigns up to `limit` messages round robin: first the `returned` ones, then the queued ones. The dispatcher has read the log up to `read`.
@@ -146,7 +228,9 @@ impl Pending {
         let mut returned = returned.into_iter().peekable();
         while limit > 0 {
             let next = returned.peek().copied();
-            let ready = || self.ready.front().map(|it| (it.position, it.qos));
+            // An ordered group assigns here only what it had first assigned before it became ordered.
+            let ready = self.ready.front().filter(|_| !self.is_in_order);
+            let ready = || ready.map(|it| (it.position, it.qos));
             let Some((position, qos)) = next.or_else(ready) else {
                 break;
             };
@@ -297,7 +381,7 @@ mod tests {
             pending.handle_message(Position(position), AT_LEAST_ONCE, &topic());
         }
         assert_eq!((pending.ready(), pending.is_live), (READY_MAX, false));
-        assert_eq!(pending.fetch_after(), None);
+        assert_eq!(pending.refill(usize::MAX, 1), None);
         let assignments = pending
             .assign(
                 vec![],
@@ -307,7 +391,8 @@ mod tests {
             )
             .unwrap();
         assert_eq!(assignments.upto, Position(last));
-        assert_eq!(pending.fetch_after(), Some(Position(last)));
+        let refill = pending.refill(usize::MAX, 1);
+        assert_eq!(refill.map(|it| it.after), Some(Position(last)));
         let topic = topic();
         let more = [last, last + 1, last + 2].map(|it| (Position(it), AT_LEAST_ONCE, &topic));
         pending.handle_fetched(more.into_iter(), Position(last + 2), Position(99_999));

@@ -7,13 +7,15 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magpie_codec::{Text, TopicFilter};
+use magpie_failpoint::Size;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::proto;
 use magpie_partitions::query::{partition_id, replica, unavailable};
 use magpie_partitions::replica_task::{Partition, propose};
-use magpie_state::partition::{PartitionCommand, PartitionState, ShareMember};
-use magpie_state::{ClientId, Epoch, JoinId, PartitionId, partition_of};
+use magpie_state::partition::{
+    PartitionCommand, PartitionState, ShareGroup, ShareGroups, ShareMember,
+};
+use magpie_state::{Epoch, JoinId, PartitionId, Position, partition_of};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tonic::Status;
@@ -25,7 +27,9 @@ const LOG: &str = "magpie_cluster::share::sweep";
 /// The time between rounds. A member is checked if it was offline at the start of two consecutive rounds.
 const SWEEP_EVERY: Duration = Duration::from_secs(30);
 /// The most members that are checked in one round.
-const MEMBERS_MAX: usize = 4096;
+const MEMBERS_MAX: Size<usize> = Size::new(4096, "queue page", 8);
+/// The most bytes of their filters and client ids.
+const BYTES_MAX: usize = 1 << 20;
 /// The timeout for the query to a session partition.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
@@ -33,10 +37,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct Sweep {
     started_at: Option<Instant>,
-    /// The members that were offline in the last round, each with the epoch of its last connection.
-    offline: HashMap<JoinId, Epoch>,
-    /// The last member that was checked. The next round continues after it.
-    last_checked: Option<JoinId>,
+    /// The members that the last round has selected, each with the epoch of its last connection.
+    selected: Vec<(JoinId, Epoch)>,
     task: Option<JoinHandle<()>>,
 }
 
@@ -64,25 +66,10 @@ impl Sweep {
             return;
         }
         self.started_at = Some(Instant::now());
-        let mut offline = HashMap::new();
-        let mut due = Vec::new();
-        group.with_state(|state: &PartitionState| {
-            for share_group in state.share_groups().iter() {
-                for member in share_group.members() {
-                    let Some((client, it)) = offline_member(member, share_group.filter()) else {
-                        continue;
-                    };
-                    offline.insert(it.join_id, it.epoch);
-                    if self.offline.get(&it.join_id) == Some(&it.epoch) {
-                        let sessions = partition_of(&client.0, parts.partitions.count());
-                        due.push((it.join_id, (sessions, it)));
-                    }
-                }
-            }
-        });
-        self.offline = offline;
+        let due = group.with_state(|state: &PartitionState| self.next_batch(state.share_groups()));
         let mut candidates: HashMap<PartitionId, Vec<OfflineMember>> = HashMap::new();
-        for (_, (sessions, it)) in self.next_batch(due) {
+        for it in due {
+            let sessions = partition_of(&it.subscriber.client, parts.partitions.count());
             candidates.entry(sessions).or_default().push(it);
         }
         if !candidates.is_empty() {
@@ -91,30 +78,47 @@ impl Sweep {
         }
     }
 
-    /// Selects the members of this round. They take turns, because most offline members are valid and stay for many rounds.
-    fn next_batch<T>(&mut self, mut due: Vec<(JoinId, T)>) -> Vec<(JoinId, T)> {
-        due.sort_unstable_by_key(|(id, _)| (Some(*id) <= self.last_checked, *id));
-        due.truncate(MEMBERS_MAX);
-        self.last_checked = due.last().map(|(id, _)| *id);
+    /// Returns the selected members that are still offline, and selects the next ones. Members take turns, because most offline members
+    /// are valid and stay for many rounds.
+    fn next_batch(&mut self, groups: &ShareGroups) -> Vec<OfflineMember> {
+        let due = self.selected.iter().filter_map(|(id, epoch)| {
+            let (group, member) = groups.member(*id)?;
+            OfflineMember::new(group, member).filter(|it| it.epoch == *epoch)
+        });
+        let due = due.collect();
+        let last = self
+            .selected
+            .last()
+            .map_or(JoinId(Position::START), |(id, _)| *id);
+        self.selected.clear();
+        let mut bytes = 0;
+        for (group, member) in groups.offline_after(last).take(MEMBERS_MAX.get()) {
+            let Some(session) = member.session() else {
+                continue;
+            };
+            self.selected.push((member.id(), session.epoch));
+            bytes += group.filter().as_str().len() + session.client.0.len();
+            if bytes >= BYTES_MAX {
+                break;
+            }
+        }
         due
     }
 }
 
-fn offline_member<'a>(
-    member: &'a ShareMember,
-    filter: &TopicFilter,
-) -> Option<(&'a ClientId, OfflineMember)> {
-    let session = member.session().filter(|_| member.at().is_none())?;
-    let offline = OfflineMember {
-        join_id: member.id(),
-        epoch: session.epoch,
-        subscriber: proto::Subscriber {
-            client: session.client.to_string(),
-            session: session.session.0,
-            filter: filter.to_string(),
-        },
-    };
-    Some((&session.client, offline))
+impl OfflineMember {
+    fn new(group: &ShareGroup, member: &ShareMember) -> Option<Self> {
+        let session = member.session().filter(|_| member.at().is_none())?;
+        Some(Self {
+            join_id: member.id(),
+            epoch: session.epoch,
+            subscriber: proto::Subscriber {
+                client: session.client.to_string(),
+                session: session.session.0,
+                filter: group.filter().to_string(),
+            },
+        })
+    }
 }
 
 async fn remove_orphans(
@@ -160,16 +164,11 @@ async fn serve_subscribed(
     group.catch_up().await.map_err(unavailable)?;
     let mut subscribed = Vec::with_capacity(request.subscribers.len());
     for it in request.subscribers {
-        let client =
-            Text::try_from(it.client).map_err(|_| Status::invalid_argument("invalid client id"))?;
-        let session =
-            group.with_state(|state: &PartitionState| state.sessions().get(&ClientId(client)));
-        let is_subscribed = session.is_some_and(|session| {
-            let mut filters = session.subscriptions.iter();
-            session.session.0 == it.session
-                && filters.any(|subscription| subscription.filter.as_str() == it.filter)
-        });
-        subscribed.push(is_subscribed);
+        subscribed.push(group.with_state(|state: &PartitionState| {
+            state
+                .sessions()
+                .is_subscribed(&it.client, Epoch(it.session), &it.filter)
+        }));
         tokio::task::consume_budget().await;
     }
     Ok(proto::SubscribedReply { subscribed })
@@ -179,23 +178,30 @@ async fn serve_subscribed(
 mod tests {
     use std::collections::HashSet;
 
-    use magpie_state::Position;
-
     use super::*;
+    use crate::share::kit::{Replica, detach, join};
 
     #[test]
-    fn every_offline_member_gets_its_turn() {
-        let members = (0..MEMBERS_MAX as u64 * 5 / 2).map(|it| (JoinId(Position(it)), ()));
-        let members: Vec<_> = members.collect();
-        let mut sweep = Sweep::default();
-        for _pass in 0..2 {
-            let mut checked = HashSet::new();
-            for _round in 0..3 {
-                let turn = sweep.next_batch(members.clone());
-                assert_eq!(turn.len(), MEMBERS_MAX);
-                checked.extend(turn);
+    fn every_member_that_stays_offline_gets_its_turn_in_bounded_rounds() {
+        let long = "x".repeat(BYTES_MAX / 40);
+        for (count, topic) in [(MEMBERS_MAX.get() as u64 * 5 / 2, "short"), (100, &long)] {
+            let mut replica = Replica::new();
+            let filter = |number| format!("$share/{number}/{topic}");
+            replica.send((0..=count).map(|it| join(it, &filter(it), true, false)));
+            replica.send((1..=count).map(detach));
+            let mut sweep = Sweep::default();
+            assert!(sweep.next_batch(replica.groups()).is_empty());
+            // This member is selected, but connects before it is checked.
+            replica.send([join(1, &filter(1), true, false)]);
+            for _pass in 0..2 {
+                let mut checked = HashSet::new();
+                for _round in 0..3 {
+                    let turn = sweep.next_batch(replica.groups());
+                    assert!(turn.len() <= MEMBERS_MAX.get().min(BYTES_MAX / topic.len()));
+                    checked.extend(turn.into_iter().map(|it| it.subscriber.client));
+                }
+                assert_eq!(checked, (2..=count).map(|it| it.to_string()).collect());
             }
-            assert_eq!(checked.len(), members.len());
         }
     }
 }

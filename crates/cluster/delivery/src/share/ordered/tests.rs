@@ -42,6 +42,8 @@ enum Step {
     Assign(Option<(usize, bool)>),
     /// The leader changes.
     Lead,
+    /// The dispatcher's budget leaves the queue this many messages.
+    Cut(usize),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -55,6 +57,7 @@ fn step() -> impl Strategy<Value = Step> {
         6 => (member, 1..4_usize).prop_map(|(member, count)| Step::Work(member, count)),
         8 => meanwhile.prop_map(Step::Assign),
         1 => Just(Step::Lead),
+        2 => (0..3_usize).prop_map(Step::Cut),
     ]
 }
 
@@ -237,14 +240,18 @@ impl World {
                 }
             })
             .collect();
-        if let Some(after) = self.pending.fetch_after() {
-            let (messages, upto) = self.fetch(after, None);
+        if let Some(refill) = self.pending.refill(usize::MAX, WINDOW) {
+            let (messages, upto) = self.fetch(refill.after, None);
             let messages = messages.iter();
             let messages = messages.map(|it| (it.0, QoS::ExactlyOnce, &it.1));
             self.pending.handle_fetched(messages, upto, read);
         }
         let group = self.state.share_groups().iter().next().unwrap();
-        let assignments = self.pending.plan(group, &topics, &members, read);
+        // Some plans have bytes for only one topic, or for a few.
+        let topic_bytes = [1, 15, usize::MAX][self.index as usize % 3];
+        let assignments = self
+            .pending
+            .plan(group, &topics, &members, read, topic_bytes);
         if let Some((member, reconnects)) = meanwhile {
             self.remove(member, false);
             if reconnects {
@@ -260,6 +267,7 @@ impl World {
 
     fn run(&mut self, step: &Step) {
         match *step {
+            Step::Cut(count) => self.pending.cut(count),
             Step::Publish(number) => {
                 self.index += 1;
                 let position = Position::at(self.index, 0);
