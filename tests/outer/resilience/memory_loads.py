@@ -14,11 +14,13 @@ from dataclasses import dataclass, field
 import packets
 from kit.cluster import Node
 from kit.mqtt.blocking import Client
+from kit.mqtt.decoding import decode
 
 # A load gives up on the connections that the node has not read for this long.
 BLOCKED_S = 3
 PICTURE = bytes(1_000_000)
 SINKS = 16
+STORM_WAVE = 2000
 
 
 @dataclass
@@ -75,6 +77,18 @@ class Hogs:
         for publisher in self.clients(f"{name}-publisher", 1, source):
             # A full link would drop what the test means to deliver.
             send_all({publisher.socket: paced([[head, payload] for head in heads] * rounds, 0 if source is self.node else 0.01)})
+
+    def reconnect_storm(self, count: int) -> None:
+        """Devices with persistent sessions connect and subscribe, in waves below the limit on half-open connections. None may be refused."""
+        for first in range(0, count, STORM_WAVE):
+            devices = []
+            for number in range(first, min(first + STORM_WAVE, count)):
+                connect = packets.connect(f"device-{number}", keep_alive_s=0, clean=False, properties=packets.session_expiry(3600))
+                devices.append(packets.Raw(self.node.mqtt, connect + packets.subscribe([f"commands/{number}/#"], qos=1)))
+                self.sockets.append(devices[-1].socket)
+            for device in devices:
+                connack, suback = (decode(*device.take(120), 5) for _ in range(2))
+                assert (connack.code, suback.payload) == (0, b"\x01"), (connack, suback)
 
     def incomplete_packets(self) -> None:
         """Clients send all but the last byte of a large PUBLISH."""

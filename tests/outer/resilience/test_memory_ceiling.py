@@ -17,37 +17,16 @@ import pytest
 
 import packets
 from kit import cgroups
-from kit.cluster import CALM, Cluster, Node
+from kit.cluster import CALM, Cluster
 from kit.mqtt.blocking import Client
 from report import wait_until
 from storage.rolling import released
 
 from . import memory_loads
 from . import state_loads as loads
-from .state_loads import PATIENCE_S, QUOTA_EXCEEDED, Load
+from .state_loads import BUDGET, LIMIT, PATIENCE_S, QUOTA_EXCEEDED, SETTINGS, Load, estimate, fill, shares
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
-
-LIMIT = 512 << 20
-BUDGET = 192 << 20
-SETTINGS: dict[str, object] = {"partitions": 8, "session.publish_deadline": "60s", "cluster.route_linger": "1s"}
-
-
-def fill(rounds: Iterator[set[int]]) -> None:
-    """Continues until all rounds are refused for so long that no partition can have memory left to lend."""
-    refused_since = None
-    while refused_since is None or time.monotonic() < refused_since + 8:
-        codes = next(rounds)
-        assert codes <= {0, 1, QUOTA_EXCEEDED}, codes
-        refused_since = refused_since or time.monotonic() if codes == {QUOTA_EXCEEDED} else None
-
-
-def shares(node: Node) -> float:
-    return node.api.metric("magpie_replica_memory_share_bytes")
-
-
-def estimate(node: Node) -> float:
-    return node.api.metric("magpie_replica_memory_bytes")
 
 
 @pytest.mark.parametrize(
