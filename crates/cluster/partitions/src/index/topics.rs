@@ -6,8 +6,8 @@ use std::ops::Bound;
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_state::Position;
 
-use super::matcher::Matcher;
 use super::admission::{Amounts, MESSAGE_BYTES, topic_memory};
+use super::matcher::Matcher;
 
 /// The hash of a [`Sender`](magpie_state::partition::Sender).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
