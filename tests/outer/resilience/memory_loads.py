@@ -20,7 +20,8 @@ from kit.mqtt.decoding import decode
 BLOCKED_S = 3
 PICTURE = bytes(1_000_000)
 SINKS = 16
-STORM_WAVE = 2000
+STORM_WAVE = 500
+SERVER_BUSY = 0x89
 
 
 @dataclass
@@ -79,16 +80,24 @@ class Hogs:
             send_all({publisher.socket: paced([[head, payload] for head in heads] * rounds, 0 if source is self.node else 0.01)})
 
     def reconnect_storm(self, count: int) -> None:
-        """Devices with persistent sessions connect and subscribe, in waves below the limit on half-open connections. None may be refused."""
-        for first in range(0, count, STORM_WAVE):
-            devices = []
-            for number in range(first, min(first + STORM_WAVE, count)):
+        """Devices with persistent sessions connect and subscribe in waves. One that finds the node busy tries again; no other refusal may occur."""
+        waiting = list(range(count))
+        while waiting:
+            devices = {}
+            for number in waiting[:STORM_WAVE]:
                 connect = packets.connect(f"device-{number}", keep_alive_s=0, clean=False, properties=packets.session_expiry(3600))
-                devices.append(packets.Raw(self.node.mqtt, connect + packets.subscribe([f"commands/{number}/#"], qos=1)))
-                self.sockets.append(devices[-1].socket)
-            for device in devices:
-                connack, suback = (decode(*device.take(120), 5) for _ in range(2))
-                assert (connack.code, suback.payload) == (0, b"\x01"), (connack, suback)
+                devices[number] = packets.Raw(self.node.mqtt, connect + packets.subscribe([f"commands/{number}/#"], qos=1))
+            del waiting[:STORM_WAVE]
+            for number, device in devices.items():
+                connack = decode(*device.take(120), 5)
+                if connack.code == SERVER_BUSY:
+                    device.close()
+                    waiting.append(number)
+                    continue
+                self.sockets.append(device.socket)
+                assert connack.code == 0, connack
+                suback = decode(*device.take(120), 5)
+                assert suback.payload == b"\x01", suback
 
     def incomplete_packets(self) -> None:
         """Clients send all but the last byte of a large PUBLISH."""

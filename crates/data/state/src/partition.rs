@@ -77,7 +77,7 @@ pub use sessions::stored::{SessionSummary, StoredSession};
 pub use sessions::{
     FilterShape, FilterSummary, HashedTopic, InflightSearch, Loss, LowestNeed, Need, NeedsByFilter,
     NeedsRevision, NewestMessage, QueuedMessage, Recipient, Recipients, Sessions, TICK_MS_MAX,
-    Tally,
+    Tally, is_subscribed,
 };
 pub use share_groups::{
     ASSIGNMENT_BYTES, Assigned, ShareGroup, ShareGroups, ShareMember, ShareMemberId,

@@ -6,7 +6,8 @@ use magpie_codec::{PacketId, QoS, SubscriptionOptions, TopicFilter};
 
 use crate::inflight::{Inflight, Step};
 use crate::packet_ids::PacketIds;
-use crate::{Published, Token, subscription_bytes};
+use crate::subscription_memory::subscription_bytes;
+use crate::{Published, Token};
 
 /// The state that the server keeps for one client between connections (section 4.1).
 ///

@@ -1,5 +1,4 @@
 //! A partition's state with share groups, for tests without a cluster.
-#![expect(clippy::unwrap_used, reason = "tests")]
 
 use bytes::BytesMut;
 use magpie_codec::QoS;
@@ -53,7 +52,7 @@ impl Replica {
 /// The persistent session of a connection, whose client id is the connection's number.
 fn session(member: u64) -> ShareSession {
     ShareSession {
-        client: ClientId(member.to_string().try_into().unwrap()),
+        client: ClientId(member.to_string().try_into().expect("valid")),
         session: Epoch(1),
         epoch: Epoch(1),
     }
@@ -61,7 +60,7 @@ fn session(member: u64) -> ShareSession {
 
 pub(super) fn join(member: u64, filter: &str, is_persistent: bool, in_order: bool) -> Record {
     Record::JoinShare {
-        filter: filter.try_into().unwrap(),
+        filter: filter.try_into().expect("valid"),
         member,
         qos: QoS::AtLeastOnce,
         session: is_persistent.then(|| session(member)),
@@ -71,7 +70,7 @@ pub(super) fn join(member: u64, filter: &str, is_persistent: bool, in_order: boo
 
 pub(super) fn leave(member: u64, filter: &str, is_persistent: bool) -> Record {
     Record::LeaveShare {
-        filter: filter.try_into().unwrap(),
+        filter: filter.try_into().expect("valid"),
         member,
         session: is_persistent.then(|| session(member)),
         sent: None,

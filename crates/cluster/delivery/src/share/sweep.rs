@@ -13,7 +13,7 @@ use magpie_partitions::proto;
 use magpie_partitions::query::{partition_id, replica, unavailable};
 use magpie_partitions::replica_task::{Partition, propose};
 use magpie_state::partition::{
-    PartitionCommand, PartitionState, ShareGroup, ShareGroups, ShareMember,
+    PartitionCommand, PartitionState, ShareGroup, ShareGroups, ShareMember, is_subscribed,
 };
 use magpie_state::{Epoch, JoinId, PartitionId, Position, partition_of};
 use tokio::task::JoinHandle;
@@ -142,7 +142,7 @@ async fn remove_orphans(
             let orphans = candidates
                 .iter()
                 .zip(reply.subscribed)
-                .filter(|(_, is_subscribed)| !is_subscribed);
+                .filter(|(_, subscribed)| !subscribed);
             join_ids.extend(orphans.map(|(it, _)| (it.join_id, it.epoch)));
         }
     }
@@ -165,9 +165,7 @@ async fn serve_subscribed(
     let mut subscribed = Vec::with_capacity(request.subscribers.len());
     for it in request.subscribers {
         subscribed.push(group.with_state(|state: &PartitionState| {
-            state
-                .sessions()
-                .is_subscribed(&it.client, Epoch(it.session), &it.filter)
+            is_subscribed(state.sessions(), &it.client, Epoch(it.session), &it.filter)
         }));
         tokio::task::consume_budget().await;
     }

@@ -61,6 +61,7 @@ pub(super) use memory::{SessionMemory, settle_memory};
 pub use needs::{InflightSearch, LowestNeed, Need, NeedsByFilter, NeedsRevision, Tally};
 pub use recipients::{NewestMessage, Recipient, Recipients};
 pub(super) use subscriptions::SubscribeError;
+pub use subscriptions::is_subscribed;
 pub use timers::TICK_MS_MAX;
 
 /// All sessions of a partition. Session numbers, and the indexes built on them, are local to this replica. No answer or row depends on

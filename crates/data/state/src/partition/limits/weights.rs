@@ -67,7 +67,7 @@ pub(crate) struct Extras {
 impl MemoryWeights {
     /// The weights of this release. `tests/memory` compares them with the allocations.
     pub const CURRENT: Self = Self {
-        sessions_percent: 110,
+        sessions_percent: 108,
         pending_percent: 130,
         level_bytes: 96,
         user_bytes: 112,

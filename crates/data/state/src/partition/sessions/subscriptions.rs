@@ -23,14 +23,14 @@ impl From<Superseded> for SubscribeError {
     }
 }
 
-impl Sessions {
-    /// Whether the client's session is this incarnation, and has a subscription with this filter.
-    #[must_use]
-    pub fn is_subscribed(&self, client: &str, session: Epoch, filter: &str) -> bool {
-        let known = self.table.find(client).map(|it| self.table.at(it));
-        known.is_some_and(|it| it.incarnation == session && it.position_of(filter).is_ok())
-    }
+/// Whether the client's session is this incarnation, and has a subscription with this filter.
+#[must_use]
+pub fn is_subscribed(sessions: &Sessions, client: &str, session: Epoch, filter: &str) -> bool {
+    let known = sessions.table.find(client).map(|it| sessions.table.at(it));
+    known.is_some_and(|it| it.incarnation == session && it.position_of(filter).is_ok())
+}
 
+impl Sessions {
     pub(in super::super) fn subscribe(
         &mut self,
         client: &ClientId,
