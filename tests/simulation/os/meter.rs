@@ -27,7 +27,7 @@ thread_local! {
     static POLL: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// What the nodes have executed since [`reset`], in basic blocks.
+/// The basic blocks that the nodes have executed since [`reset`].
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reading {
     /// The blocks of all their threads.

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::Plan;
 
-/// What one run grows and measures.
+/// The dimensions and the probes of one run.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Growth {
     /// The number of items in each dimension.

@@ -69,7 +69,7 @@ pub(super) async fn connect(growth: &Growth) -> anyhow::Result<Vec<Canary>> {
         let filters = [
             format!("cmd/{n}/set"),
             format!("job/{n}/#"),
-            format!("$share/online{n}/work/{n}"),
+            format!("$share/online{n}/duty/{n}"),
         ];
         subscribe(&mut client, &filters).await?;
         Ok(client)

@@ -497,7 +497,8 @@ fn a_leaving_voter_takes_the_place_of_a_removed_member() {
     model.voters.get_mut(&partition).unwrap().insert(leaving);
     // Its replica is no longer placed on it, and so counts as a leftover.
     model.scrubbing.insert(leaving);
-    model.state.remove(placed[2]);
+    model.set_state(placed[2], MemberState::Down);
+    assert_eq!(model.state.remove(placed[2]), ControlAnswer::Done);
     let (_, replicas) = plan(&model.state, &model.observed()).unwrap();
     assert_eq!(replicas, [placed[0], placed[1], leaving]);
 }
