@@ -18,6 +18,7 @@ use crate::libtest::{Summary, full_name};
 use crate::os::{meter, pin_to_core};
 use crate::plan::{Growth, Plan};
 use crate::runner::save;
+use culprits::Functions;
 use exemptions::Exemptions;
 
 /// The number of items in each dimension, in the two runs.
@@ -61,6 +62,7 @@ pub(crate) fn compare(
         "this build counts no basic blocks; run .ci/growth"
     );
     let mut exemptions = Exemptions::read()?;
+    let functions = Functions::read()?;
     let [small, large] = thread::scope(|scope| {
         let runs = [0, 1].map(|core| {
             let growth = Growth {
@@ -99,7 +101,7 @@ pub(crate) fn compare(
         }
         report(&mut summary, &small.name, passes, &figures.join("; "));
         if !passes || !filters.is_empty() {
-            culprits::print(small, large);
+            functions.print_grown(small, large);
         }
     }
     if filters.is_empty() && dimensions.is_empty() {

@@ -1,46 +1,51 @@
 //! Names the functions whose work has grown most between two runs of a probe.
 
 use std::cmp::Reverse;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::process::Command;
+
+use anyhow::Context as _;
 
 use super::Measured;
 
-/// The blocks to look up. Most of them are those of iterators and collections.
-const BLOCKS_MAX: usize = 4000;
 const FUNCTIONS_MAX: usize = 12;
 
-pub(super) fn print(small: &Measured, large: &Measured) {
-    let counts = large.profile.iter().map(|(address, count)| {
-        let before = small.profile.get(address).copied().unwrap_or(0);
-        (*address, before, *count)
-    });
-    let mut grown = Vec::from_iter(counts.filter(|(_, before, after)| after / 2 > *before));
-    grown.sort_by_key(|(_, before, after)| Reverse(after - before));
-    grown.truncate(BLOCKS_MAX);
-    let names = match function_names(grown.iter().map(|it| it.0)) {
-        Ok(names) => names,
-        Err(error) => return println!("  addr2line cannot name the functions: {error}"),
-    };
-    let mut seen = HashSet::new();
-    let ours = names.iter().zip(grown).filter(|(name, _)| {
-        // The methods of topics and ids say nothing about the loop that calls them.
-        let name = name.trim_start_matches('<');
-        name.starts_with("magpie_") && !name.starts_with("magpie_codec") && seen.insert(name)
-    });
-    for (name, (_, before, after)) in ours.take(FUNCTIONS_MAX) {
-        println!("  {before:9} -> {after:9} {name}");
-    }
-}
+/// The functions of this binary, by their addresses.
+pub(super) struct Functions(BTreeMap<usize, String>);
 
-fn function_names(addresses: impl Iterator<Item = usize>) -> std::io::Result<Vec<String>> {
-    let output = Command::new("addr2line")
-        .args(["--functions", "--demangle", "--exe"])
-        .arg(std::env::current_exe()?)
-        .args(addresses.map(|it| format!("{it:#x}")))
-        .stdin(std::process::Stdio::null())
-        .output()?;
-    // Each name is followed by a line with its file, which a build without debug information lacks.
-    let text = String::from_utf8_lossy(&output.stdout);
-    Ok(text.lines().step_by(2).map(str::to_owned).collect())
+impl Functions {
+    pub(super) fn read() -> anyhow::Result<Self> {
+        let output = Command::new("nm")
+            .args(["--demangle", "--defined-only"])
+            .arg(std::env::current_exe()?)
+            .output()
+            .context("cannot run nm, which is part of binutils")?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        let symbols = text.lines().filter_map(|line| {
+            let (address, rest) = line.split_once(' ')?;
+            let (_kind, name) = rest.split_once(' ')?;
+            Some((usize::from_str_radix(address, 16).ok()?, name.to_owned()))
+        });
+        Ok(Self(symbols.collect()))
+    }
+
+    /// Prints each function with the counts of its block that has grown most.
+    pub(super) fn print_grown(&self, small: &Measured, large: &Measured) {
+        let counts = large.profile.iter().filter_map(|(address, after)| {
+            let before = small.profile.get(address).copied().unwrap_or(0);
+            let (_, name) = self.0.range(..=address).next_back()?;
+            (after / 2 > before).then_some((name, before, *after))
+        });
+        let mut grown = Vec::from_iter(counts);
+        grown.sort_by_key(|(_, before, after)| Reverse(after - before));
+        let mut seen = HashSet::new();
+        // Iterators, collections and the methods of topics say nothing about the loop that calls them.
+        grown.retain(|(name, ..)| {
+            let name = name.trim_start_matches('<');
+            name.starts_with("magpie_") && !name.starts_with("magpie_codec") && seen.insert(name)
+        });
+        for (name, before, after) in grown.iter().take(FUNCTIONS_MAX) {
+            println!("  {before:9} -> {after:9} {name}");
+        }
+    }
 }
