@@ -170,7 +170,7 @@ const fn scale(bytes: u64, percent: u16) -> u64 {
 }
 
 impl Extras {
-    /// What a filter without a share name adds to an index if it shares no level with another one.
+    /// The counts that a filter without a share name adds to an index if it shares no level with another one.
     /// The estimate of every filter already includes one level.
     pub(crate) fn of_filter(filter: &str) -> Self {
         if !filter.contains(['+', '#']) {
