@@ -25,6 +25,10 @@ use exemptions::Exemptions;
 const SIZES: [usize; 2] = [300, 3000];
 /// A cost that follows a dimension grows tenfold, and one that follows its logarithm by 40 %.
 const RATIO_MAX: u64 = 3;
+/// The work and the longest poll of an idle cluster, in the time of a short probe. A lower cost
+/// counts as this, because the probe's larger run may meet what its smaller one has missed.
+const IDLE_WORK: u64 = 250_000;
+const IDLE_POLL: u64 = 25_000;
 /// The heap may grow this many times as much as the nodes' estimates. It also has the clients'
 /// data, the store's cache and the indexes of history.
 const HEAP_RATIO_MAX: u64 = 3;
@@ -46,6 +50,8 @@ pub(crate) struct Measured {
     pub(crate) name: String,
     pub(crate) work: u64,
     pub(crate) longest_poll: u64,
+    /// See [`meter::Reading::stack`].
+    pub(crate) stack: Vec<usize>,
     /// See [`meter::profile`].
     pub(crate) profile: BTreeMap<usize, u32>,
 }
@@ -87,8 +93,12 @@ pub(crate) fn compare(
             continue;
         };
         let costs = [
-            ("work", small.work, large.work),
-            ("poll", small.longest_poll, large.longest_poll),
+            ("work", small.work.max(IDLE_WORK), large.work),
+            (
+                "poll",
+                small.longest_poll.max(IDLE_POLL),
+                large.longest_poll,
+            ),
         ];
         let mut figures = Vec::new();
         let mut passes = true;
@@ -102,6 +112,7 @@ pub(crate) fn compare(
         report(&mut summary, &small.name, passes, &figures.join("; "));
         if !passes || !filters.is_empty() {
             functions.print_grown(small, large);
+            functions.print_stack(large);
         }
     }
     if filters.is_empty() && dimensions.is_empty() {

@@ -2,9 +2,10 @@
 
 use std::sync::Mutex;
 
+use magpie_failpoint::Exempt;
 use magpie_failpoint::simulated::{Scale, Simulation};
 
-use crate::os::{lock, threads};
+use crate::os::{lock, meter, threads};
 use crate::plan::Plan;
 use crate::story::count;
 
@@ -129,6 +130,10 @@ impl Simulation for Hooks {
 
     fn count_case(&self, name: &str) {
         count(format_args!("case: {name}"));
+    }
+
+    fn exempt(&self, from: Option<Exempt>) -> Option<Exempt> {
+        meter::exempt(from)
     }
 
     fn reach(&self, point: &str) {

@@ -1,4 +1,5 @@
-//! Names the functions whose work has grown most between two runs of a probe.
+//! Names the functions whose work has grown most between two runs of a probe, and those of its
+//! longest poll.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
@@ -33,19 +34,29 @@ impl Functions {
     pub(super) fn print_grown(&self, small: &Measured, large: &Measured) {
         let counts = large.profile.iter().filter_map(|(address, after)| {
             let before = small.profile.get(address).copied().unwrap_or(0);
-            let (_, name) = self.0.range(..=address).next_back()?;
-            (after / 2 > before).then_some((name, before, *after))
+            (after / 2 > before).then_some((self.name(*address)?, before, *after))
         });
         let mut grown = Vec::from_iter(counts);
         grown.sort_by_key(|(_, before, after)| Reverse(after - before));
         let mut seen = HashSet::new();
-        // Iterators, collections and the methods of topics say nothing about the loop that calls them.
-        grown.retain(|(name, ..)| {
-            let name = name.trim_start_matches('<');
-            name.starts_with("magpie_") && !name.starts_with("magpie_codec") && seen.insert(name)
-        });
+        grown.retain(|(name, ..)| seen.insert(*name));
         for (name, before, after) in grown.iter().take(FUNCTIONS_MAX) {
             println!("  {before:9} -> {after:9} {name}");
         }
+    }
+
+    pub(super) fn print_stack(&self, probe: &Measured) {
+        let names = probe.stack.iter().filter_map(|it| self.name(*it));
+        for name in names.take(FUNCTIONS_MAX) {
+            println!("  the longest poll was in {name}");
+        }
+    }
+
+    /// The function at an address, if it is ours. Iterators, collections and the methods of topics
+    /// say nothing about the loop that calls them.
+    fn name(&self, address: usize) -> Option<&str> {
+        let (_, name) = self.0.range(..=address).next_back()?;
+        let path = name.trim_start_matches('<');
+        (path.starts_with("magpie_") && !path.starts_with("magpie_codec")).then_some(name)
     }
 }

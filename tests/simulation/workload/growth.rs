@@ -68,7 +68,18 @@ async fn measure(growth: &Growth) -> anyhow::Result<Measurements> {
     };
     let _clients = dimensions::connect(growth).await?;
     sleep(SETTLES_WITHIN).await;
-    for probe in &probes {
+    let (long, short): (Vec<_>, Vec<_>) = probes.iter().partition(|it| it.rounds() == 1);
+    run_all(&long, &mut measurements).await;
+    // Retention would otherwise run during most rounds of the short probes.
+    let rarely = json!({"set": {"cluster.log_retain": "1h"}});
+    call(0, "POST", "settings", rarely).await?;
+    sleep(SETTLES_WITHIN).await;
+    run_all(&short, &mut measurements).await;
+    Ok(measurements)
+}
+
+async fn run_all(probes: &[&Probe], measurements: &mut Measurements) {
+    for probe in probes {
         match run(probe).await {
             Ok(measured) => measurements.probes.push(measured),
             Err(error) => measurements
@@ -76,10 +87,9 @@ async fn measure(growth: &Growth) -> anyhow::Result<Measurements> {
                 .push(format!("{}: {error:#}", probe.name())),
         }
     }
-    Ok(measurements)
 }
 
-/// Takes the median of the rounds, so that no periodic task counts for the probe that it happens to
+/// Takes the lowest of the rounds, so that no periodic task counts for the probe that it happens to
 /// meet. The probes with one long round measure those tasks.
 async fn run(probe: &Probe) -> anyhow::Result<Measured> {
     tell("probe", probe.name());
@@ -88,16 +98,15 @@ async fn run(probe: &Probe) -> anyhow::Result<Measured> {
     for round in 0..probe.rounds() {
         readings.push(probe.run(round).await?);
     }
-    let median = |measure: fn(&Reading) -> u64| {
-        let mut values = Vec::from_iter(readings.iter().map(measure));
-        values.sort_unstable();
-        values[(values.len() - 1) / 2]
-    };
+    let work = readings.iter().map(|it| it.work).min();
+    let shortest = readings.into_iter().min_by_key(|it| it.longest_poll);
+    let shortest = shortest.unwrap_or_default();
     Ok(Measured {
         name: probe.name(),
         profile: meter::profile(PROFILED_COUNT_MIN).into_iter().collect(),
-        work: median(|it| it.work),
-        longest_poll: median(|it| it.longest_poll),
+        work: work.unwrap_or_default(),
+        longest_poll: shortest.longest_poll,
+        stack: shortest.stack,
     })
 }
 

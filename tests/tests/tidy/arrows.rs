@@ -28,7 +28,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("sink", &["clock", "codec", "dial", "failpoint", "tls"]),
-    ("task", &["platform"]),
+    ("task", &["failpoint", "platform"]),
     (
         "transport",
         &["config", "dial", "framing", "platform", "task", "tls"],

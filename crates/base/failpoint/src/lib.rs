@@ -74,6 +74,31 @@ pub fn count_case(name: &str, condition: impl FnOnce() -> bool) {
     let _ = (name, condition);
 }
 
+/// The measures that [`exempt`] work does not count towards.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Exempt {
+    /// The longest poll, because the work keeps no other task waiting.
+    FromPoll,
+    /// Both the longest poll and the work of the operation that is being measured.
+    FromAll,
+}
+
+/// Runs work whose cost follows the data of others on purpose, so that the simulation's generator
+/// of costs leaves it out. A comment at the call gives the reason.
+#[inline]
+pub fn exempt<T>(from: Exempt, work: impl FnOnce() -> T) -> T {
+    #[cfg(debug_assertions)]
+    if let Some(simulation) = simulated::installed() {
+        let outer = simulation.exempt(None);
+        simulation.exempt(outer.max(Some(from)));
+        let result = work();
+        simulation.exempt(outer);
+        return result;
+    }
+    let _ = from;
+    work()
+}
+
 /// Whether a test has what is computed at this point be wrong. Never in a release.
 #[must_use]
 pub fn lies(name: &str) -> bool {

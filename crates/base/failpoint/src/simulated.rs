@@ -25,6 +25,9 @@ pub trait Simulation: Sync {
 
     /// A node has reached a [case](crate::case).
     fn count_case(&self, name: &str);
+
+    /// Sets the exemption of what the calling thread does next, and returns the previous one.
+    fn exempt(&self, from: Option<crate::Exempt>) -> Option<crate::Exempt>;
 }
 
 /// Sets the simulation for the rest of the process. Only the first call has an effect.

@@ -16,7 +16,7 @@ pub use background::spawn_background;
 pub use backoff::Backoff;
 pub use deadline::deadline;
 pub use live::Live;
-pub use long_work::{WAKES_PER_STEP, give_way, off_worker};
+pub use long_work::{WAKES_PER_STEP, give_way, off_worker, visit_clients};
 pub use opaque_arc::OpaqueArc;
 pub use spawn::{spawn, spawn_blocking};
 pub use ticks::{tick, tick_after, ticks};

@@ -1,9 +1,12 @@
 //! Keeps work for very many clients from delaying the node's other tasks, Raft's above all.
 
+use magpie_failpoint::{Exempt, Size, exempt};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// A worker runs 61 tasks, or all that it has, before it returns to one that has yielded.
 const YIELDS_MAX: usize = 64;
+/// A visit of more clients than this would delay the other tasks of its worker by milliseconds.
+const VISITED_ON_WORKER_MAX: Size<usize> = Size::new(4096, "queue page", 2);
 
 /// The most tasks to wake between two calls of [`give_way`]. That call lets each of them run several times, so the run queue cannot grow.
 pub const WAKES_PER_STEP: usize = 256;
@@ -23,7 +26,16 @@ pub async fn give_way() {
 pub fn off_worker<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|it| it.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
-        _ => work(),
+        // The simulation has one thread, but measures polls as they would be with several.
+        _ => exempt(Exempt::FromPoll, work),
+    }
+}
+
+/// Runs a visit of `count` clients, [off the worker](off_worker) if they are many.
+pub fn visit_clients<T>(count: usize, visit: impl FnOnce() -> T) -> T {
+    match count > VISITED_ON_WORKER_MAX.get() {
+        true => off_worker(visit),
+        false => visit(),
     }
 }
 

@@ -334,7 +334,7 @@ impl StateMachine for ControlState {
     }
 
     fn wants_checkpoint(&self) -> bool {
-        self.changed.len() > CHANGED_MAX
+        self.changed.len() > CHANGED_MAX.get()
     }
 
     fn take_changed(&mut self) -> Vec<Row> {

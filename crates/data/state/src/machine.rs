@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 
+use magpie_failpoint::Size;
+
 use crate::{Position, RowEdits, Shard, ShardedTables};
 
 /// With more changed rows than this, a state asks for a checkpoint. They are collected under its lock, so small checkpoints keep the pauses short.
-pub(crate) const CHANGED_MAX: usize = 16_384;
+pub(crate) const CHANGED_MAX: Size<usize> = Size::new(16_384, "trim", 256);
 
 /// One row of a state, as checkpoints write it to the store and snapshots transfer it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -31,6 +31,7 @@ mod takeovers;
 use std::collections::HashSet;
 
 use bytes::Bytes;
+use magpie_failpoint::{Exempt, exempt};
 
 pub use archive::awaited_history::AwaitedHistory;
 pub use archive::history::{
@@ -54,6 +55,7 @@ pub use command::{
 };
 pub use erasures::known::{DigestFilter, KnownErasures};
 pub use erasures::record::{ErasureRecord, RecordLimits};
+pub use erasures::tally::{ErasureSums, ErasureTally};
 pub use erasures::{ERASURE_BYTES_MAX, ErasureProgress, PendingErasure, PendingErasures};
 pub use events::connections::{Connections, connection_topic};
 pub use limits::PartitionLimits;
@@ -431,7 +433,8 @@ impl StateMachine for PartitionState {
                 self.membership_handler().apply_backfill(index, &step)
             }
             PartitionCommand::ComputeDigest { part, parts } => {
-                let value = self.digest_of(part, parts);
+                // It must see one version of the state. Once a minute, it reads a checksum or a key of each row.
+                let value = exempt(Exempt::FromAll, || self.digest_of(part, parts));
                 self.digest = Some(Digest { index, part, value });
             }
             // The version was raised before the `match`.
@@ -465,7 +468,8 @@ impl StateMachine for PartitionState {
     }
 
     fn wants_checkpoint(&self) -> bool {
-        self.kept.wants_copies() || self.changed.len() + self.share_groups.unstored() > CHANGED_MAX
+        self.kept.wants_copies()
+            || self.changed.len() + self.share_groups.unstored() > CHANGED_MAX.get()
     }
 
     fn row_bytes_max(&self) -> u64 {

@@ -4,6 +4,7 @@
 //! the control group and modified by a [`Change`]. Every node compiles them into a [`Policy`], which checks a [`Subject`] without any remote lookup. Other
 //! crates authenticate connections, using the hashes from this crate.
 
+mod affected;
 mod api_key;
 mod ban;
 mod change;
@@ -26,6 +27,7 @@ mod subject;
 mod tables;
 mod user;
 
+pub use affected::Affected;
 pub use api_key::{API_KEYS_MAX, ApiKey, Scope};
 pub use ban::{Ban, BanTarget, Network};
 pub use change::{Change, Changed, UserIs};

@@ -209,14 +209,6 @@ impl Snapshot {
         let changed = self.revocations.changed_since(&older.revocations);
         changed.map(|it| it.name.as_deref())
     }
-
-    /// Whether the users, ACL rules and bans are certainly those of an older snapshot.
-    #[must_use]
-    pub fn has_same_permissions(&self, older: &Self) -> bool {
-        self.rules_revision == older.rules_revision
-            && self.users.is_clone_of(&older.users)
-            && self.bans.is_clone_of(&older.bans)
-    }
 }
 
 #[cfg(test)]

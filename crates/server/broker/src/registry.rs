@@ -23,8 +23,6 @@ use crate::handle::Handle;
 use crate::mailbox::{HandoverSender, Wakes};
 
 const SHARDS: usize = 32;
-/// A visit of more clients than this would delay the other tasks of its worker by milliseconds.
-const VISITED_ON_WORKER_MAX: usize = 4096;
 
 /// Maps client ids to this node's connections, including those that are attaching or closing.
 #[derive(Debug)]
@@ -179,15 +177,11 @@ impl Registry {
     /// blocks only the calling task.
     pub(crate) fn visit(&self, mut visit: impl FnMut(&Arc<Handle>, &mut Wakes)) {
         let mut wakes = Wakes::default();
-        let mut visit_all = || {
+        magpie_task::visit_clients(self.attached_count(), || {
             self.shards()
                 .flatten()
-                .for_each(|it| visit(&it, &mut wakes))
-        };
-        match self.attached_count() > VISITED_ON_WORKER_MAX {
-            true => magpie_task::off_worker(visit_all),
-            false => visit_all(),
-        }
+                .for_each(|it| visit(&it, &mut wakes));
+        });
     }
 
     /// Evicts all connections.

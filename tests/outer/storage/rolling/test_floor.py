@@ -50,6 +50,7 @@ def assert_serves(node):
     assert mosquitto("sub", node, "-t", "kept/#", "-C", "1", "-W", "30") == ["retained"]
 
 
+@pytest.mark.long
 def test_a_lost_member_is_named_and_can_be_removed(magpie):
     cluster = sample(magpie, "format-6")
     one, two, _ = cluster.nodes
@@ -88,6 +89,7 @@ def test_older_nodes_are_named_and_keep_serving(magpie, name):
         assert_serves(new)
 
 
+@pytest.mark.long
 def test_more_data_than_the_budget_waits_for_the_operator(magpie):
     with sample(release(), "format-7") as cluster:
         one, two, three = cluster.nodes

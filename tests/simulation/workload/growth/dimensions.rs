@@ -17,13 +17,12 @@ const CONCURRENCY: usize = 100;
 const BATCH: usize = 100;
 
 /// The dimensions, in the order in which they grow. Sessions precede the messages that they queue.
-const STORED: [&str; 16] = [
+const STORED: [&str; 15] = [
     "acl-rules",
     "users",
     "api-keys",
     "bans",
     "revocations",
-    "history-rules",
     "sinks",
     "sessions",
     "subscriptions",
@@ -70,6 +69,7 @@ pub(super) async fn connect(growth: &Growth) -> anyhow::Result<Vec<Canary>> {
             format!("cmd/{n}/set"),
             format!("job/{n}/#"),
             format!("$share/online{n}/duty/{n}"),
+            "$share/all/crowd".into(),
         ];
         subscribe(&mut client, &filters).await?;
         Ok(client)
@@ -108,10 +108,6 @@ async fn grow(name: &str, size: usize) -> anyhow::Result<()> {
         "revocations" => {
             let path = |n| format!("users/revoked{n}/tokens?for_s=86400");
             calls(size / 3, "DELETE", |n| (path(n), Value::Null)).await
-        }
-        "history-rules" => {
-            let path = |n| format!("history-rules/archive%2F{n}%2F%23");
-            calls(size / 100, "PUT", |n| (path(n), json!({"for_s": 86_400}))).await
         }
         "sinks" => paused_sinks(size).await,
         "sessions" => offline_sessions(size).await,

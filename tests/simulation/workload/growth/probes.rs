@@ -30,6 +30,8 @@ pub(super) enum Probe {
     Idle,
     /// Each second, a message is queued for one session, which then resumes.
     Steady,
+    /// Rules of retention look for their topics, for some rounds.
+    Rules,
     /// A client connects and disconnects.
     Connect,
     /// A persistent session begins, and its connection is lost, which publishes its will.
@@ -93,7 +95,7 @@ const REQUESTS: [(&str, &str); 5] = [
 
 /// Later ones may depend on earlier ones.
 #[rustfmt::skip]
-const CALLS: [(&str, &str, &str); 47] = [
+const CALLS: [(&str, &str, &str); 48] = [
     ("GET", "/metrics", ""),
     ("GET", "status", ""),
     ("GET", "alarms", ""),
@@ -108,6 +110,7 @@ const CALLS: [(&str, &str, &str); 47] = [
     ("POST", "publish", r#"{"topic": "own/later", "qos": 1, "delay_s": 9999, "sender": "planner"}"#),
     ("POST", "publish", r#"{"topic": "own/kept{n}", "qos": 1, "retain": true, "payload": "x"}"#),
     ("POST", "publish", r#"{"topic": "chat/own{n}", "qos": 1, "payload": "x"}"#),
+    ("POST", "publish", r#"{"topic": "crowd", "qos": 1}"#),
     ("GET", "messages/chat%2Fown{n}", ""),
     ("POST", "dump", r#"{"topic": "chat/own{n}"}"#),
     ("GET", "delayed?limit=5", ""),
@@ -152,7 +155,7 @@ pub(super) fn all() -> Vec<Probe> {
     for qos in [QoS::AtMostOnce, QoS::AtLeastOnce] {
         all.extend([Retain::Plain, Retain::Retained].map(|it| Probe::Publish(qos, it)));
     }
-    all.push(Probe::Steady);
+    all.extend([Probe::Steady, Probe::Rules]);
     all.extend(REQUESTS.map(|(topic, body)| Probe::Request(topic, body)));
     all.extend(CALLS.map(|(method, path, body)| Probe::Http(method, path, body)));
     all
@@ -175,6 +178,7 @@ impl Probe {
         let name = match self {
             Self::Idle => "an idle minute".into(),
             Self::Steady => "a message each second".into(),
+            Self::Rules => "enforce rules of retention".into(),
             Self::Connect => "connect".into(),
             Self::Will => "lose a connection with a will".into(),
             Self::Takeover => "take over a session".into(),
@@ -189,7 +193,7 @@ impl Probe {
 
     pub(super) const fn rounds(&self) -> usize {
         match self {
-            Self::Idle | Self::Steady => 1,
+            Self::Idle | Self::Steady | Self::Rules => 1,
             _ => ROUNDS,
         }
     }
@@ -219,6 +223,7 @@ impl Probe {
         match *self {
             Self::Idle => reading(idle()).await,
             Self::Steady => reading(steady()).await,
+            Self::Rules => reading(rules()).await,
             Self::Connect => reading(visit(login, round)).await,
             Self::Will => {
                 let id = format!("lost{round}");
@@ -297,6 +302,15 @@ async fn steady() -> anyhow::Result<()> {
         resume(TOPIC, second).await?;
     }
     Ok(())
+}
+
+async fn rules() -> anyhow::Result<()> {
+    let rule = json!({"filter": "dev/+/none", "age": "1s", "bytes": "1KiB"});
+    let change = json!({"set": {"cluster.retention": [rule]}, "confirm": true});
+    call(0, "POST", "settings", change).await?;
+    sleep(Duration::from_secs(3)).await;
+    let change = json!({"unset": ["cluster.retention"], "confirm": true});
+    call(0, "POST", "settings", change).await.map(drop)
 }
 
 async fn visit(login: Login<'_>, node: usize) -> anyhow::Result<()> {

@@ -184,15 +184,12 @@ pub(crate) struct Backlog {
 
 impl Backlog {
     pub(crate) fn of(state: &PartitionState) -> Self {
-        let above = |position| state.pending_erasures().above(position).map(|(_, it)| it);
+        let pending = state.pending_erasures();
+        let all = pending.tally(Position::START).all;
         Self {
-            pending: above(Position::START)
-                .filter(|it| it.erasure.names_messages())
-                .count() as u64,
-            oldest_ms: above(Position::START).map(|it| it.at_ms).min(),
-            oldest_open_ms: above(state.pending_erasures().progress().forgotten)
-                .map(|it| it.at_ms)
-                .min(),
+            pending: all.naming,
+            oldest_ms: all.oldest_ms,
+            oldest_open_ms: pending.tally(pending.progress().forgotten).all.oldest_ms,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Operator queries that search many sessions or retained messages, served from the local replicas.
 //!
-//! Sessions are indexed by Client Identifier; any other search scans the whole partition. A scan runs on a blocking thread and in pages,
+//! Sessions are indexed by Client Identifier and by user; any other search scans the whole partition. A scan runs on a blocking thread and in pages,
 //! because a partition cannot apply entries while its state is being read.
 
 use std::collections::BTreeMap;
@@ -197,9 +197,13 @@ fn owned(
     mut after: Option<ClientId>,
     limit: usize,
 ) -> Vec<SessionSummary> {
-    let count = group.with_state(|state| state.sessions().owned_count(owner)) as usize;
+    let few = group.with_state(|it| SessionSummary::of_user(it.sessions(), owner, SUMMARIES));
+    if let Some(mut few) = few {
+        few.retain(|it| Some(&it.client) > after.as_ref());
+        return few;
+    }
     let mut found = Vec::new();
-    while found.len() < limit.min(count) {
+    while found.len() < limit {
         let some = group.with_state(|state| state.sessions().after(after.as_ref(), SUMMARIES));
         let is_last = some.len() < SUMMARIES;
         after = some.last().map(|last| last.client.clone());
@@ -308,8 +312,7 @@ fn away_sessions(group: &Partition) -> impl Iterator<Item = (ClientId, StoredSes
 
 /// The offline members of the share groups that match `topic`. A group's messages are queued for them too.
 fn away_in_groups(state: &PartitionState, topic: &TopicName) -> Vec<OfflineSubscription> {
-    let groups = state.share_groups().iter();
-    let groups = groups.filter(|group| group.filter().matches(topic));
+    let groups = state.share_groups().matching(topic).into_iter();
     let members = groups.flat_map(|group| group.members().map(move |member| (group, member)));
     let away = members.filter(|(_, member)| member.at().is_none());
     let receivers = away.filter_map(|(group, member)| {

@@ -3,6 +3,7 @@
 use bytes::BytesMut;
 use futures::future::try_join_all;
 use magpie_codec::{Text, TopicName};
+use magpie_failpoint::Size;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::proto;
 use magpie_partitions::query::{ReadContext, here_or_leader, partition_id, replica, unavailable};
@@ -13,7 +14,7 @@ use crate::Error;
 
 /// A partition's reply ends with the message that reaches this size, or after this many messages that do not match.
 const REPLY_BYTES: usize = 256 << 10;
-const VISITS_MAX: usize = 50_000;
+const VISITS_MAX: Size<usize> = Size::new(16_384, "queue page", 64);
 
 /// The place of a scheduled message in the list: its due time in Unix milliseconds, its position and its partition.
 pub type ScheduledAt = (u64, Position, PartitionId);
@@ -155,7 +156,7 @@ async fn serve(
             let parts = it.parts();
             let matches =
                 is_wanted(&request.topic, parts.topic) && is_wanted(&request.sender, parts.sender);
-            if visits >= VISITS_MAX
+            if visits >= VISITS_MAX.get()
                 || (matches
                     && (places.len() >= request.limit as usize || records.len() >= REPLY_BYTES))
             {

@@ -27,8 +27,8 @@ const LOG: &str = "magpie_cluster::control::consistency_check";
 
 /// The interval between checks. It is short in debug builds, so that tests find divergence.
 const EVERY: Duration = Duration::from_secs(if cfg!(debug_assertions) { 2 } else { 60 });
-/// The approximate number of rows per check, so that applying is blocked for milliseconds at most.
-const PART_ROWS: usize = 2000;
+/// A check covers about this much of the state, so that applying is blocked for milliseconds at most.
+const PART_BYTES: u64 = 1 << 20;
 /// A replica that has not applied a check this long after another no longer counts as equal.
 const BEHIND_MAX: Duration = Duration::from_secs(5);
 
@@ -119,8 +119,8 @@ impl ConsistencyChecker {
         if !is_due {
             return;
         }
-        let rows = group.with_state(PartitionState::row_count);
-        let parts = u32::try_from(rows / PART_ROWS + 1).unwrap_or(u32::MAX);
+        let bytes = group.with_state(|it| it.memory().total());
+        let parts = u32::try_from(bytes / PART_BYTES + 1).unwrap_or(u32::MAX);
         let part = last.as_ref().map_or(0, |last| last.next) % parts;
         let compare = PartitionCommand::ComputeDigest { part, parts };
         // Selecting a part visits the keys of some tables, so large partitions take turns.

@@ -75,7 +75,8 @@ async fn limit_bytes(
     now: Earlier,
     mut urgent: Option<&mut FlaggedReaders>,
 ) -> Option<()> {
-    let Some(excess) = excess(index.kept_bytes_of(filter).await.ok()?, limit) else {
+    let bytes = index.kept_bytes_above(filter, limit).await.ok()?;
+    let Some(excess) = bytes.and_then(|it| excess(it, limit)) else {
         return Some(());
     };
     let partition = evictor.partition;
@@ -100,7 +101,8 @@ pub(super) async fn exceeds_bytes(
     let rules = rules(config, partition, partitions).into_iter();
     let limits = rules.filter_map(|rule| Some((rule.filter, rule.bytes?)));
     for (filter, limit) in limits {
-        if index.kept_bytes_of(filter.as_ref()).await.ok()? > limit {
+        let bytes = index.kept_bytes_above(filter.as_ref(), limit).await.ok()?;
+        if bytes.is_some() {
             return Some(true);
         }
     }

@@ -4,7 +4,7 @@
 //! proposal is in flight, so messages that commit meanwhile form the next round. Messages are assigned after their commit, so a group receives every
 //! message that follows its first join in the log, whichever leader proposed it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -199,6 +199,7 @@ impl Dispatcher {
         let window = self.parts.partitions.config.settings.get().share_window;
         let nodes = &self.parts.members;
         let out_of_service = nodes.out_of_service();
+        let mut available = BTreeMap::new();
         let mut all_offline = Vec::new();
         let mut round = Vec::new();
         self.group.with_state(|state| {
@@ -216,13 +217,11 @@ impl Dispatcher {
                 let reachable = windows
                     .with_capacity(group)
                     .filter_map(|(member, capacity)| {
-                        let at = member
-                            .at()
-                            .filter(|at| !out_of_service.contains(&at.stream.node))?;
-                        let member = member.id();
-                        nodes
-                            .is_reachable(at.stream)
-                            .then_some(AvailableMember { member, capacity })
+                        let (stream, member) = (member.at()?.stream, member.id());
+                        let is_available = available.entry(stream).or_insert_with(|| {
+                            !out_of_service.contains(&stream.node) && nodes.is_reachable(stream)
+                        });
+                        is_available.then_some(AvailableMember { member, capacity })
                     });
                 round.extend(GroupWork::new(group, reachable.collect(), &windows));
             }

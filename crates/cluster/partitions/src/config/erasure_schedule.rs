@@ -82,23 +82,17 @@ impl Config {
     }
 
     fn old_pass_at(&self, state: &PartitionState, above: Position, now_ms: u64) -> OldPass {
-        let deferrable = || {
-            let pending = state.pending_erasures().above(above).map(|(_, it)| it);
-            pending.filter(|it| it.erasure.is_deferrable())
-        };
-        let (bytes, period_ms) = (
-            deferrable().map(|it| it.erasure.bytes()).sum::<usize>(),
-            half_ms(self.settings.get().erase_old_within),
-        );
+        let deferrable = state.pending_erasures().tally(above).deferrable;
+        let period_ms = half_ms(self.settings.get().erase_old_within);
         if period_ms == 0
-            || !(1..ERASURE_BYTES_MAX / 4).contains(&bytes)
-            || deferrable().any(|it| !it.erasure.names_messages())
+            || !(1..ERASURE_BYTES_MAX / 4).contains(&deferrable.bytes)
+            || deferrable.naming < deferrable.count
         {
             return OldPass::Urgent;
         }
         // A time far in the future comes from a wrong clock.
         let current = now_ms - now_ms % period_ms..now_ms.saturating_add(period_ms);
-        match deferrable().all(|it| current.contains(&it.at_ms)) {
+        match deferrable.are_within(&current) {
             true => OldPass::Waiting,
             false => OldPass::Paced,
         }
@@ -116,17 +110,17 @@ impl Config {
             .min(u128::from(period_ms / 2)) as u64;
         let end_ms = self.erasure_period_at(now_ms.saturating_sub(delay_ms));
         // Waiting would fill the list. While a batch is open, for example because a node is down, another one would free nothing.
-        let deferred = pending
-            .above(Position::START)
-            .take_while(|(at, _)| *at <= progress.forgotten);
-        let is_crowded = pending.bytes()
-            - deferred.map(|(_, it)| it.erasure.bytes()).sum::<usize>()
-            > ERASURE_BYTES_MAX / 4
+        let is_crowded = pending.tally(progress.forgotten).all.bytes > ERASURE_BYTES_MAX / 4
             && progress.released == progress.forgotten;
+        // A time far in the future comes from a wrong clock.
+        let current = end_ms..now_ms.saturating_add(period_ms);
+        let waiting = pending.tally(progress.released);
+        if !is_crowded && !waiting.is_urgent && waiting.all.are_within(&current) {
+            return None;
+        }
         let is_due = |it: &PendingErasure| {
-            // A time far in the future comes from a wrong clock.
-            let is_current = (end_ms..now_ms.saturating_add(period_ms)).contains(&it.at_ms);
-            is_crowded || !is_current || it.erasure == Erasure::Leftovers { is_urgent: true }
+            let is_urgent = it.erasure == Erasure::Leftovers { is_urgent: true };
+            is_crowded || is_urgent || !current.contains(&it.at_ms)
         };
         let mut waiting = pending.above(progress.released);
         waiting.rfind(|(_, it)| is_due(it)).map(|(at, _)| at)

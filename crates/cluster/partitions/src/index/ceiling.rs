@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use magpie_state::partition::{Append, IndexRequest};
+use magpie_state::partition::{Append, IndexRequest, MemoryShare};
 
 use super::PartitionIndex;
 use super::admission::{Admission, Amounts, MESSAGE_BYTES, topic_memory};
@@ -53,28 +53,25 @@ impl PartitionIndex {
     }
 
     /// Compares the index with its ceiling. Returns the least pause before the next call.
-    pub(super) fn measure(&self) -> Duration {
-        let limits = self.group.with_state(|state| {
-            let share = state.limits().memory?;
-            Some((share.index_ceiling(state.memory().total()), share))
-        });
-        let used = self.followed.lock().index.charged_bytes();
+    pub(super) async fn measure(&self) -> Duration {
+        // A follower measures the size too, so that it is ready when it is elected.
+        let (mut amounts, mut topics) = (Amounts::default(), 0);
+        if self.group.is_leader() && self.size_and_limits().1.is_some() {
+            let mut step = 0;
+            while self.followed.lock().index.add_amounts(step, &mut amounts) {
+                step += 1;
+                tokio::task::yield_now().await;
+            }
+            topics = self.followed.lock().index.topic_count() as u32;
+        }
+        let (used, limits) = self.size_and_limits();
         *self.measured.lock() = Some(used);
-        let limits = limits.filter(|(ceiling, _)| used > ceiling / 2);
         self.tight
             .send_if_modified(|it| std::mem::replace(it, limits.is_some()) != *it);
         let Some((ceiling, share)) = limits else {
             *self.admission.lock() = None;
             return Duration::ZERO;
         };
-        // A follower measures too, so that it is ready when it is elected.
-        let mut amounts = Amounts::default();
-        let mut topics = 0;
-        if self.group.is_leader() {
-            let index = &self.followed.lock().index;
-            amounts = index.amounts();
-            topics = index.topic_count() as u32;
-        }
         // The partitions that have borrowed from this one count as one publisher.
         amounts.insert(Publisher::default(), share.lent());
         let mut admission = self.admission.lock();
@@ -86,5 +83,15 @@ impl PartitionIndex {
             admission.as_ref(),
         ));
         PAUSE_PER_TOPIC * topics
+    }
+
+    /// The memory of the index. If that exceeds half of its ceiling, also the ceiling and the share that it follows from.
+    fn size_and_limits(&self) -> (u64, Option<(u64, MemoryShare)>) {
+        let limits = self.group.with_state(|state| {
+            let share = state.limits().memory?;
+            Some((share.index_ceiling(state.memory().total()), share))
+        });
+        let used = self.followed.lock().index.charged_bytes();
+        (used, limits.filter(|(ceiling, _)| used > ceiling / 2))
     }
 }

@@ -61,7 +61,7 @@ impl PartitionIndex {
                 }
                 tracing::warn!(target: LOG, group = %self.group.group(), %error, "the index of waiting messages is not up to date");
             }
-            let linger = LINGER.max(self.measure());
+            let linger = LINGER.max(self.measure().await);
             let more = async {
                 let changed = applied.changed().await;
                 magpie_task::tick(linger).await;

@@ -24,6 +24,18 @@ impl PartitionIndex {
         Ok(bytes)
     }
 
+    /// As [`kept_bytes_of`](Self::kept_bytes_of), if they exceed `limit`. No topic is visited while all kept messages together do not.
+    pub async fn kept_bytes_above(
+        &self,
+        filter: Option<&TopicFilter>,
+        limit: u64,
+    ) -> io::Result<Option<u64>> {
+        if self.kept_bytes_of(None).await? <= limit {
+            return Ok(None);
+        }
+        Ok(Some(self.kept_bytes_of(filter).await?).filter(|it| *it > limit))
+    }
+
     /// The topics with kept messages that match `filter`, in no order. Of more than `count_max`, it
     /// returns those with the most bytes.
     pub async fn heaviest_topics(

@@ -154,9 +154,11 @@ impl TopicIndex {
         messages * MESSAGE_BYTES + self.topics.charged_bytes()
     }
 
-    /// The part of that memory that each publisher is known to have caused. It visits every topic.
-    pub(super) fn amounts(&self) -> Amounts {
-        self.topics.amounts()
+    /// Adds the part of that memory that each publisher is known to have caused in some topics. The steps count from 0; returns whether
+    /// another one follows.
+    pub(super) fn add_amounts(&self, step: usize, amounts: &mut Amounts) -> bool {
+        let count = TOPICS_EXAMINED_MAX.get();
+        (self.topics).add_amounts(step * count..(step + 1) * count, amounts)
     }
 
     pub(super) fn has_topic(&self, topic: &TopicName) -> bool {

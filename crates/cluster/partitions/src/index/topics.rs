@@ -1,7 +1,7 @@
 //! The topics that messages wait under, each with a number.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_state::Position;
@@ -204,9 +204,10 @@ impl Topics {
     }
 
     /// Attributes each topic, and as many of its messages as there are votes, to its main publisher.
-    pub(super) fn amounts(&self) -> Amounts {
-        let mut amounts = Amounts::default();
-        for topic in self.topics.iter().filter(|it| it.votes > 0) {
+    /// Returns whether further topics follow these `numbers`.
+    pub(super) fn add_amounts(&self, numbers: Range<usize>, amounts: &mut Amounts) -> bool {
+        let topics = self.topics.iter().take(numbers.end).skip(numbers.start);
+        for topic in topics.filter(|it| it.votes > 0) {
             let Some(name) = &topic.name else {
                 continue;
             };
@@ -214,7 +215,7 @@ impl Topics {
             *amounts.entry(topic.publisher).or_default() +=
                 u64::from(messages) * MESSAGE_BYTES + topic_memory(name.as_str().len());
         }
-        amounts
+        numbers.end < self.topics.len()
     }
 
     /// Bytes that the topics take, about.

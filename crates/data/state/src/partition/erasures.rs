@@ -13,6 +13,7 @@
 pub(super) mod copy_topics;
 pub(super) mod known;
 pub(super) mod record;
+pub(super) mod tally;
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -21,6 +22,7 @@ use bytes::{BufMut, Bytes};
 use magpie_codec::Text;
 use sha2::{Digest as _, Sha256};
 
+use self::tally::ErasureTally;
 use super::limits::holdings::Holdings;
 use super::limits::reserve::Usage;
 use super::{Changed, table};
@@ -80,6 +82,13 @@ pub struct ErasureProgress {
     pub last_forgotten: Position,
 }
 
+impl ErasureProgress {
+    /// The positions above which the erasures are tallied as they arrive.
+    const fn marks(self) -> [Position; 3] {
+        [Position::START, self.forgotten, self.released]
+    }
+}
+
 /// The pending erasures of one partition, and the progress of its replicas.
 #[derive(Debug, Clone, Default)]
 pub struct PendingErasures {
@@ -89,8 +98,8 @@ pub struct PendingErasures {
     unannounced: Option<Position>,
     /// Derived from `by_position`, as are the sizes.
     index: Erasures,
-    bytes: usize,
-    deferrable_bytes: usize,
+    /// One for each of the [marks](ErasureProgress::marks).
+    tallies: [ErasureTally; 3],
     copies_bytes: usize,
     /// By the digest of the user name.
     holdings: Holdings,
@@ -104,6 +113,28 @@ impl PendingErasures {
     ) -> impl DoubleEndedIterator<Item = (Position, &PendingErasure)> {
         let range = self.by_position.range((Excluded(above), Unbounded));
         range.map(|(at, pending)| (*at, pending))
+    }
+
+    /// The sums over the pending erasures above a position. That visits them, unless the position is one of the [progress](Self::progress).
+    #[must_use]
+    pub fn tally(&self, above: Position) -> ErasureTally {
+        let marks = self.progress.marks();
+        match marks.iter().position(|it| *it == above) {
+            _ if above <= self.progress.cleared => self.tallies[0],
+            Some(mark) => self.tallies[mark],
+            None => self.count(above),
+        }
+    }
+
+    fn count(&self, above: Position) -> ErasureTally {
+        let mut tally = ErasureTally::default();
+        self.above(above).for_each(|(_, it)| tally.add(it));
+        tally
+    }
+
+    fn set_progress(&mut self, progress: ErasureProgress) {
+        self.progress = progress;
+        self.tallies = progress.marks().map(|it| self.count(it));
     }
 
     /// The pending erasures above one position and up to another.
@@ -160,7 +191,7 @@ impl PendingErasures {
     /// The memory of the pending erasures; see [`ERASURE_BYTES_MAX`].
     #[must_use]
     pub const fn bytes(&self) -> usize {
-        self.bytes
+        self.tallies[0].all.bytes
     }
 
     /// The pending erasures above a position, in the form of the record.
@@ -189,10 +220,10 @@ impl PendingErasures {
                 fits(self.copies_bytes, COPIES_BYTES_MAX)
             }
             None if new.erasure.names_messages() => {
-                fits(self.bytes - self.copies_bytes, ERASURE_BYTES_MAX)
+                fits(self.bytes() - self.copies_bytes, ERASURE_BYTES_MAX)
             }
             // An operator must be able to force a flush while the list is full.
-            None => fits(self.bytes, 2 * ERASURE_BYTES_MAX),
+            None => fits(self.bytes(), 2 * ERASURE_BYTES_MAX),
         }
     }
 
@@ -203,9 +234,9 @@ impl PendingErasures {
     /// The memory that counts towards the limit on deletes. They must not wait for the rewrite of old history.
     fn delete_bytes(&self, version: Version) -> usize {
         if version >= Version::DEFERRED_ERASURES {
-            self.bytes - self.deferrable_bytes - self.copies_bytes
+            self.bytes() - self.tallies[0].deferrable.bytes - self.copies_bytes
         } else {
-            self.bytes
+            self.bytes()
         }
     }
 
@@ -217,9 +248,12 @@ impl PendingErasures {
         trimmed: u64,
         changed: &mut Changed,
     ) {
-        let progress = &mut self.progress;
-        if upto > progress.released && upto.index() <= trimmed {
-            (progress.released, progress.released_at) = (upto, index);
+        if upto > self.progress.released && upto.index() <= trimmed {
+            self.set_progress(ErasureProgress {
+                released: upto,
+                released_at: index,
+                ..self.progress
+            });
             changed.insert(vec![table::ERASURE]);
         }
     }
@@ -240,9 +274,10 @@ impl PendingErasures {
     }
 
     fn insert(&mut self, at: Position, pending: PendingErasure) {
-        self.bytes += pending.erasure.bytes();
-        if pending.erasure.is_deferrable() {
-            self.deferrable_bytes += pending.erasure.bytes();
+        for (tally, mark) in self.tallies.iter_mut().zip(self.progress.marks()) {
+            if at > mark {
+                tally.add(&pending);
+            }
         }
         if matches!(pending.erasure, Erasure::Copies(..)) {
             self.copies_bytes += pending.erasure.bytes();
@@ -297,7 +332,7 @@ impl PendingErasures {
 
     /// Resets the progress, so that the new cluster's replicas repeat the pending erasures and do not count an earlier one as missed.
     pub(super) fn restore(&mut self) {
-        self.progress = ErasureProgress::default();
+        self.set_progress(ErasureProgress::default());
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
@@ -349,13 +384,13 @@ impl PendingErasures {
                 false => read_position(&mut value),
             };
             let (last_forgotten, cleared) = (or_forgotten()?, or_forgotten()?);
-            self.progress = ErasureProgress {
+            self.set_progress(ErasureProgress {
                 released,
                 released_at,
                 forgotten,
                 cleared,
                 last_forgotten,
-            };
+            });
         } else if key == UNANNOUNCED[1..] {
             self.unannounced = Some(read_position(&mut value)?);
         } else {

@@ -25,7 +25,7 @@ impl PartitionState {
     /// and those of users. It may leave out the keys for whose checksum `is_wanted` is false.
     pub(super) fn replicated_keys(
         &self,
-        is_wanted: impl Fn(u32) -> bool,
+        is_wanted: impl Fn(u32) -> bool + Copy,
     ) -> impl Iterator<Item = Vec<u8>> {
         let Self {
             streams,
@@ -79,7 +79,7 @@ impl PartitionState {
             .chain(topic_memberships.keys())
             .chain(share_groups.keys())
             .chain(skipped.keys())
-            .chain(retained.keys())
+            .chain(retained.keys(is_wanted))
             .chain(clearings.keys())
             .chain(scheduled.keys())
             .chain(expiries.key())

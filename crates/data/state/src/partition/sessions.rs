@@ -271,15 +271,7 @@ impl Sessions {
         let sessions = self.table.after(after.map(|after| &*after.0));
         sessions
             .take(limit)
-            .map(|session| SessionSummary {
-                client: session.client_id(),
-                session: session.incarnation,
-                attached: session.attached(),
-                session_expiry_s: session.expiry_s,
-                subscriptions: session.subscriptions.len(),
-                owner: session.owner(),
-                last_seen_ms: self.last_seen_ms(session),
-            })
+            .map(|it| SessionSummary::new(self, it))
             .collect()
     }
 
@@ -396,4 +388,26 @@ fn key(client: &str) -> Vec<u8> {
     key.put_u8(tables::SESSION);
     key.put_slice(client.as_bytes());
     key
+}
+
+impl SessionSummary {
+    /// All sessions of a user, in an order that differs between replicas. Returns `None` if there are more than `limit`.
+    #[must_use]
+    pub fn of_user(sessions: &Sessions, owner: &str, limit: usize) -> Option<Vec<Self>> {
+        let numbers = sessions.owners.sessions(owner);
+        let summaries = numbers.map(|it| Self::new(sessions, sessions.table.at(it)));
+        (sessions.owned_count(owner) as usize <= limit).then(|| summaries.collect())
+    }
+
+    fn new(sessions: &Sessions, session: &Session) -> Self {
+        Self {
+            client: session.client_id(),
+            session: session.incarnation,
+            attached: session.attached(),
+            session_expiry_s: session.expiry_s,
+            subscriptions: session.subscriptions.len(),
+            owner: session.owner(),
+            last_seen_ms: sessions.last_seen_ms(session),
+        }
+    }
 }

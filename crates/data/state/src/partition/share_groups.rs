@@ -162,6 +162,15 @@ impl ShareGroups {
         self.groups.values()
     }
 
+    /// The share groups whose filter matches a topic.
+    #[must_use]
+    pub fn matching(&self, topic: &TopicName) -> Vec<&ShareGroup> {
+        let mut groups = Vec::new();
+        self.derived
+            .for_each_match(topic, |id| groups.extend(self.groups.get(&id)));
+        groups
+    }
+
     /// Looks up a share group. Returns `None` once its last member has left.
     #[must_use]
     pub fn get(&self, group: ShareGroupId) -> Option<&ShareGroup> {
@@ -229,20 +238,28 @@ impl ShareGroups {
     /// Positions of the messages that share groups have assigned and that are not finished, in no particular order and possibly with
     /// duplicates.
     pub fn held(&self) -> impl Iterator<Item = Position> + '_ {
-        self.groups
-            .values()
-            .flat_map(|group| group.open.positions())
+        let groups = self.derived.with_open.iter();
+        groups.flat_map(|group| self.groups[group].open.positions())
     }
 
     /// The topics that lag behind their [ordered](ShareGroup::is_in_order) share group, in no particular order. Each topic's messages after
     /// the given position are still to be assigned, including any that a departed member had.
     pub fn behind(&self) -> impl Iterator<Item = (&TopicName, Position)> {
-        self.groups.values().flat_map(ShareGroup::all_behind)
+        self.with_returned().flat_map(ShareGroup::all_behind)
     }
 
     /// The node incarnations that hold a member's connection.
     pub(super) fn holders(&self) -> impl Iterator<Item = NodeIncarnation> + '_ {
-        self.derived.by_connection.keys().map(|at| at.stream)
+        let connections = &self.derived.by_connection;
+        let firsts = std::iter::successors(connections.keys().next(), |at| {
+            let last = ShareMemberId {
+                member: u64::MAX,
+                ..**at
+            };
+            let mut later = connections.range((Bound::Excluded(last), Bound::Unbounded));
+            Some(later.next()?.0)
+        });
+        firsts.map(|at| at.stream)
     }
 
     pub(super) fn memory(&self, weights: &MemoryWeights) -> u64 {
@@ -543,14 +560,16 @@ impl ShareGroups {
     }
 
     /// The number of rows that [`mark_unstored`](Self::mark_unstored) would mark.
-    pub(super) fn unstored(&self) -> usize {
-        self.iter().map(|group| group.open.unstored()).sum()
+    pub(super) const fn unstored(&self) -> usize {
+        self.derived.unstored()
     }
 
     /// Marks the rows of the open messages that no checkpoint has yet, for the one that begins.
     pub(super) fn mark_unstored(&mut self, changed: &mut Changed) {
-        for group in self.groups.values_mut() {
+        for id in self.derived.with_open.clone() {
+            let group = self.groups.get_mut(&id).expect("indexed");
             group.open.mark_unstored(changed);
+            self.derived.recount(group);
         }
     }
 

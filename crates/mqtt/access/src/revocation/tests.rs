@@ -198,7 +198,7 @@ fn many_revocations_end_in_bounded_steps() {
     revoke(&mut tables, "7", NOW_MS + 1000, 60).unwrap();
     let newer = tables.snapshot();
     assert_eq!(Vec::from_iter(newer.revoked_since(&older)), [Some("7")]);
-    assert!(newer.has_same_permissions(&older));
+    assert_eq!(newer.affected_since(&older), Some(Vec::new()));
     assert_eq!(keep_up(&mut tables, NOW_MS + DAY_MS, Some(3600)), 3);
     assert_eq!(
         Vec::from_iter(tables.keys()),
@@ -239,5 +239,4 @@ fn revocations_are_rows() {
     let tables = with_ann(NOW_MS, 60);
     let loaded = reloaded(&tables).snapshot();
     assert_eq!(loaded.revocation("ann"), Some(Revocation::new(NOW_MS, 60)));
-    assert!(!loaded.has_same_permissions(&tables.snapshot()));
 }

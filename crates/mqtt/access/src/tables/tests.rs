@@ -5,7 +5,7 @@ use core::net::IpAddr;
 use proptest::prelude::*;
 
 use super::*;
-use crate::{Action, Effect, Limits, PasswordHash, Pattern, Policy};
+use crate::{Action, Affected, Effect, Limits, PasswordHash, Pattern, Policy};
 
 /// A hash without the cost of one.
 fn hash(text: &str) -> PasswordHash {
@@ -60,6 +60,39 @@ fn apply(tables: &mut Tables, change: Change) -> Result<Changed, Error> {
 
 const A: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaA";
 const B: &str = "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbA";
+
+#[test]
+fn a_change_affects_only_its_clients_unless_it_may_be_hidden() {
+    let remove = |name: &str| Change::RemoveUser { name: name.into() };
+    let (anna, bert) = (Affected::User("anna"), Affected::User("bert"));
+    for (changes, expected) in [
+        (vec![add("bert", user(B))], Some(vec![bert])),
+        (
+            vec![remove("anna"), add("bert", user(B))],
+            Some(vec![anna, bert]),
+        ),
+        (vec![ban("user:bert", None, 0)], Some(vec![bert])),
+        (
+            vec![ban("client:c", None, 0)],
+            Some(vec![Affected::Client("c")]),
+        ),
+        (vec![ban("network:10.0.0.0/8", None, 0)], None),
+        (vec![add_rule("a")], None),
+        (vec![add("bert", user(B)), remove("bert")], None),
+        (
+            vec![remove("anna"), add("bert", user(B)), remove("bert")],
+            None,
+        ),
+    ] {
+        let mut tables = Tables::default();
+        apply(&mut tables, add("anna", user(A))).unwrap();
+        let older = tables.snapshot();
+        for change in changes {
+            apply(&mut tables, change).unwrap();
+        }
+        assert_eq!(tables.snapshot().affected_since(&older), expected);
+    }
+}
 
 #[test]
 fn a_repeat_changes_nothing_and_another_of_the_name_is_refused() {

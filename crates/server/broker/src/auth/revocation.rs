@@ -8,10 +8,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magpie_access::Policy;
+use magpie_access::{Affected, Policy};
 use magpie_audit::What;
 use magpie_codec::Text;
 use magpie_session::Eviction;
+use magpie_state::ClientId;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -19,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use crate::auth::access::{Access, audit_reason};
 use crate::handle::Handle;
 use crate::mailbox::Wakes;
+use crate::operator::clients;
 use crate::registry::Registry;
 
 /// The number of revocations whose closed connections a node remembers.
@@ -60,17 +62,22 @@ pub(crate) async fn run(
         if has_nameless {
             close_all_revoked(&access, &registry);
         }
-        // Users cause revocations, so these must not cost a pass over all connections.
-        if !older
+        let older_tables = older.as_ref().map(|it| it.tables());
+        let rules_changed = older
             .as_ref()
-            .is_some_and(|it| tables.has_same_permissions(it.tables()))
-        {
-            let rules_changed = older
-                .as_ref()
-                .is_some_and(|it| it.rules_revision() != revision);
-            registry.visit(|handle, wakes| {
-                check_connection(&access, &policy, rules_changed, handle, wakes)
-            });
+            .is_some_and(|it| it.rules_revision() != revision);
+        let check = |handle: &Arc<Handle>, wakes: &mut Wakes| {
+            check_connection(&access, &policy, rules_changed, handle, wakes);
+        };
+        // A backend changes users and bans for its own users, so those must not cost a pass over
+        // all connections.
+        match older_tables.and_then(|it| tables.affected_since(it)) {
+            Some(affected) => {
+                let mut wakes = Wakes::default();
+                let handles = affected.into_iter().flat_map(|it| of(&registry, it));
+                handles.for_each(|handle| check(&handle, &mut wakes));
+            }
+            None => registry.visit(check),
         }
         drop(older);
         tokio::select! {
@@ -79,6 +86,14 @@ pub(crate) async fn run(
                 return;
             },
         }
+    }
+}
+
+fn of(registry: &Registry, affected: Affected<'_>) -> Vec<Arc<Handle>> {
+    match affected {
+        Affected::Client(id) => Text::try_from(id)
+            .map_or_else(|_| Vec::new(), |it| registry.of(&ClientId(it)).into_vec()),
+        Affected::User(name) => clients::of_user(registry, name),
     }
 }
 

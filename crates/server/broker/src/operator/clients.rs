@@ -157,7 +157,7 @@ pub(crate) fn kick_user(registry: &Registry, username: &str) -> Vec<ClientId> {
     kicked
 }
 
-fn of_user(registry: &Registry, username: &str) -> Vec<Arc<Handle>> {
+pub(crate) fn of_user(registry: &Registry, username: &str) -> Vec<Arc<Handle>> {
     Text::try_from(username).map_or_else(|_| Vec::new(), |it| registry.of_user(&it))
 }
 

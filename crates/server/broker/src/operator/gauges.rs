@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use magpie_cluster::{Cluster, Load};
+use magpie_failpoint::{Exempt, exempt};
 use magpie_inbox::{QueueLock, Weight};
 use magpie_session::Eviction;
 use tokio_util::sync::CancellationToken;
@@ -87,9 +88,12 @@ pub(crate) async fn run(
         }
         visits_allowed = 0;
         let mut held = Weight::default();
-        clients.registry.visit(|handle, _| {
-            held += handle.mailbox.held();
-            close_if_left_behind(handle, &cluster, metrics);
+        // Its subject is all connections, and `VISITS_PER_TICK` bounds its rate.
+        exempt(Exempt::FromAll, || {
+            clients.registry.visit(|handle, _| {
+                held += handle.mailbox.held();
+                close_if_left_behind(handle, &cluster, metrics);
+            });
         });
         metrics.mailbox_messages.set(held.messages as f64);
         metrics.mailbox_bytes.set(held.bytes as f64);

@@ -4,7 +4,6 @@
 //! partition: messages are queued from then on, and its next connection finds an ordinary subscription.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_access::{Action, Modes, Subject};
@@ -44,13 +43,10 @@ pub(crate) async fn connected(
     only: Option<&ClientId>,
     change: &SubscriptionChange,
 ) -> Vec<(ClientId, Outcome)> {
-    let mut handles = Vec::new();
-    match only {
-        Some(client) => handles.extend(registry.of(client)),
-        None => registry.visit(|handle, _| {
-            handles.extend(clients::is_of(handle, username).then(|| Arc::clone(handle)));
-        }),
-    }
+    let handles = match only {
+        Some(client) => registry.of(client).into_vec(),
+        None => clients::of_user(registry, username),
+    };
     let filters = filters_of(change);
     let mut asked = Vec::new();
     for handle in &handles {

@@ -86,7 +86,7 @@ impl PartitionState {
             .values()
             .filter(|it| it.completed_ms >= time_ms);
         pages.map(|it| it.bytes).sum::<u64>()
-            + self.erasures.above(Position::START).count() as u64 * ERASURE_BYTES
+            + self.erasures.tally(Position::START).all.count * ERASURE_BYTES
     }
 
     /// Applies [`TrimErasureRecord`](crate::partition::PartitionCommand::TrimErasureRecord). History that is still to be restored needs the whole record.

@@ -71,7 +71,7 @@ impl MemoryWeights {
         pending_percent: 130,
         level_bytes: 96,
         user_bytes: 112,
-        scheduled_bytes: 80,
+        scheduled_bytes: 144,
         group_bytes: 768,
         member_bytes: 576,
         batch_bytes: 256,

@@ -1,6 +1,7 @@
 //! The retained message of each topic.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -70,7 +71,9 @@ pub(crate) enum RetainOutcome {
 #[derive(Debug)]
 struct Entry {
     /// In Unix milliseconds, as in [`Publish::expires_ms`].
-    expires_ms: Option<u64>,
+    expires_ms: Option<NonZeroU64>,
+    /// The checksum of its row's key. A digest selects its rows by that, without reading the topics.
+    checksum: u32,
     /// The value of its row: the position, and a copy of the record, so that it does not keep the
     /// log entry's buffer alive. Readers and checkpoints share it.
     row: Arc<[u8]>,
@@ -246,6 +249,7 @@ impl RetainedMessages {
             Erasure::Topic(topic) => vec![topic.clone()],
             Erasure::Sender(user) => {
                 let own = self.by_topic.iter().filter(|(_, it)| it.is_of(user));
+                let own = own.take(self.holdings.count(user.as_bytes()).own as usize);
                 own.map(|(topic, _)| topic.clone()).collect()
             }
             Erasure::Expired { until_ms } => return self.expire(*until_ms, changed),
@@ -293,7 +297,7 @@ impl RetainedMessages {
         self.by_expiry.first().map(|(at, _)| *at)
     }
 
-    fn insert(&mut self, topic: &TopicName, entry: Entry) {
+    fn insert(&mut self, topic: &TopicName, mut entry: Entry) {
         let expires_ms = entry.expires_ms;
         self.topic_bytes += entry.topic_bytes(topic.as_str());
         if let Some(known) = self.by_topic.get_mut(topic.as_str()) {
@@ -302,15 +306,17 @@ impl RetainedMessages {
                 self.holdings.add(entry.user(), entry.record().len());
                 self.holdings.remove(known.user(), known.record().len());
             }
+            entry.checksum = known.checksum;
             if let Some(at) = std::mem::replace(known, entry).expires_ms {
-                self.by_expiry.remove(&(at, topic.clone()));
+                self.by_expiry.remove(&(at.get(), topic.clone()));
             }
         } else {
             self.holdings.add(entry.user(), entry.record().len());
+            entry.checksum = crc32fast::hash(&key(topic.as_str()));
             self.by_topic.insert(topic.compact(), entry);
         }
         self.by_expiry
-            .extend(expires_ms.map(|at| (at, topic.compact())));
+            .extend(expires_ms.map(|at| (at.get(), topic.compact())));
     }
 
     /// Returns whether the topic had a message.
@@ -320,7 +326,7 @@ impl RetainedMessages {
         };
         self.holdings.remove(gone.user(), gone.record().len());
         self.topic_bytes -= gone.topic_bytes(topic.as_str());
-        if let Some(at) = gone.expires_ms {
+        if let Some(at) = gone.expires_ms.map(NonZeroU64::get) {
             self.by_expiry.remove(&(at, topic));
         }
         true
@@ -408,6 +414,9 @@ impl RetainedMessages {
         after: Option<&TopicName>,
         limit: usize,
     ) -> (Vec<TopicName>, Option<TopicName>) {
+        if self.holdings.count(owner.as_bytes()).own == 0 {
+            return (Vec::new(), None);
+        }
         let from = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.as_str()));
         let next = self.by_topic.range::<str, _>((from, Bound::Unbounded));
         let (mut topics, mut last) = (Vec::new(), None);
@@ -420,8 +429,13 @@ impl RetainedMessages {
         (topics, last.cloned())
     }
 
-    pub(crate) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
-        self.by_topic.keys().map(|topic| key(topic.as_str()))
+    /// The keys of the rows for whose checksum `is_wanted` is true.
+    pub(crate) fn keys(&self, is_wanted: impl Fn(u32) -> bool) -> impl Iterator<Item = Vec<u8>> {
+        let wanted = self
+            .by_topic
+            .iter()
+            .filter(move |(_, it)| is_wanted(it.checksum));
+        wanted.map(|(topic, _)| key(topic.as_str()))
     }
 
     pub(crate) fn value(&self, key: &[u8]) -> Option<Bytes> {
@@ -444,15 +458,20 @@ impl RetainedMessages {
         read_u64(&mut value.clone(), "position")?;
         let mut entry = Entry {
             expires_ms: None,
+            checksum: 0,
             row: value[..].into(),
         };
         let retained = entry
             .read()
             .ok_or(DecodeError::new("retained message", "not a publish"))?;
-        entry.expires_ms = retained.publish.expires_ms();
+        entry.expires_ms = expiry_of(&retained.publish);
         self.insert(&retained.topic, entry);
         Ok(())
     }
+}
+
+fn expiry_of(publish: &Publish) -> Option<NonZeroU64> {
+    NonZeroU64::new(publish.expires_ms()?.max(1))
 }
 
 impl Entry {
@@ -472,7 +491,8 @@ impl Entry {
         };
         encode_publish(&head, &publish.message, &mut row);
         Self {
-            expires_ms: publish.expires_ms(),
+            expires_ms: expiry_of(publish),
+            checksum: 0,
             row: row[..].into(),
         }
     }

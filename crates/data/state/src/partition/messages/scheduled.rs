@@ -39,6 +39,8 @@ pub struct Schedule {
     /// By the position of the record that added them. The other fields are derived from this one.
     by_position: BTreeMap<Position, Scheduled>,
     by_time: BTreeSet<(u64, Position)>,
+    /// Has each message under the checksum of its topic, and under that of its sender.
+    by_name: BTreeSet<(u32, Position)>,
     holdings: Holdings,
 }
 
@@ -53,6 +55,13 @@ impl Scheduled {
     #[must_use]
     pub fn publish(&self) -> Publish {
         Publish::decode(&mut self.record.clone()).expect("only publish records are stored")
+    }
+
+    /// The checksums of its topic and of its sender, if it has one.
+    fn checksums(&self) -> impl Iterator<Item = u32> {
+        let parts = self.parts();
+        let names = [parts.topic, parts.sender].into_iter();
+        names.filter(|it| !it.is_empty()).map(crc32fast::hash)
     }
 
     /// The size that counts towards the limits.
@@ -161,6 +170,7 @@ impl Schedule {
     fn insert(&mut self, at: Position, new: Scheduled) {
         self.holdings.add(new.parts().sender, new.bytes());
         self.by_time.insert((new.due_ms, at));
+        self.by_name.extend(new.checksums().map(|it| (it, at)));
         self.by_position.insert(at, new);
     }
 
@@ -171,36 +181,35 @@ impl Schedule {
         };
         self.holdings.remove(gone.parts().sender, gone.bytes());
         self.by_time.remove(&(gone.due_ms, at));
+        for checksum in gone.checksums() {
+            self.by_name.remove(&(checksum, at));
+        }
         changed.insert(key(at));
         true
     }
 
     /// Removes the messages that an erasure names.
     pub(crate) fn erase(&mut self, erasure: &Erasure, changed: &mut Changed) {
-        let (positions, topic, sender) = match erasure {
-            Erasure::Message(topic, at) => (*at..=*at, Some(topic), None),
-            Erasure::Topic(topic) => (Position::START..=Position(u64::MAX), Some(topic), None),
-            Erasure::Sender(user)
-                if !user.is_empty() && self.holdings.count(user.as_bytes()).own > 0 =>
-            {
-                (Position::START..=Position(u64::MAX), None, Some(user))
-            }
+        let all = (Position::START, Position(u64::MAX));
+        let (name, (first, last)) = match erasure {
+            Erasure::Message(topic, at) => (topic.as_str(), (*at, *at)),
+            Erasure::Topic(topic) => (topic.as_str(), all),
+            Erasure::Sender(user) => (user.as_str(), all),
             // The expiry of a scheduled message counts from its publication.
-            Erasure::Sender(_)
-            | Erasure::Expired { .. }
+            Erasure::Expired { .. }
             | Erasure::Leftovers { .. }
             | Erasure::FormerMembers
             | Erasure::Copies(..) => return,
         };
-        let is_named = |it: Archived<'_>| {
-            topic.is_some_and(|topic| topic.as_str().as_bytes() == it.topic)
-                || sender.is_some_and(|user| user.as_bytes() == it.sender)
+        let is_named = |it: Archived<'_>| match erasure {
+            Erasure::Sender(_) => it.sender == name.as_bytes(),
+            _ => it.topic == name.as_bytes(),
         };
-        let named = self
-            .by_position
-            .range(positions)
-            .filter(|(_, it)| is_named(it.parts()));
-        for at in Vec::from_iter(named.map(|(at, _)| *at)) {
+        let checksum = crc32fast::hash(name.as_bytes());
+        let named = self.by_name.range((checksum, first)..=(checksum, last));
+        let named =
+            named.filter(|(_, at)| !name.is_empty() && is_named(self.by_position[at].parts()));
+        for at in Vec::from_iter(named.map(|(_, at)| *at)) {
             self.remove(at, changed);
         }
     }

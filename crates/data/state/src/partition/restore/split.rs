@@ -225,7 +225,7 @@ impl Children<'_> {
         for key in sessions
             .keys(|_| true)
             .chain(events.keys())
-            .chain(retained.keys())
+            .chain(retained.keys(|_| true))
         {
             match std::str::from_utf8(&key[1..]).expect("it was a name") {
                 "" => self

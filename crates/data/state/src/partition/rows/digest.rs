@@ -1,7 +1,7 @@
 //! Detects diverged replicas, by a checksum of some rows of the state at one log index.
 
+use crate::RowValue;
 use crate::partition::PartitionState;
-use crate::{RowValue, Version};
 
 /// The checksum that a replica computed for one [`ComputeDigest`](crate::partition::PartitionCommand::ComputeDigest) command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,25 +21,12 @@ impl PartitionState {
         self.digest
     }
 
-    /// The approximate number of rows in the large tables. It decides into how many parts a comparison is divided.
-    #[must_use]
-    pub fn row_count(&self) -> usize {
-        self.sessions.count()
-            + self.retained.count()
-            + self.keys.len()
-            + self.topic_memberships.count()
-    }
-
     /// Divides the rows into `parts` by the hash of their keys, and sums the checksums of those in `part`.
     pub(crate) fn digest_of(&self, part: u32, parts: u32) -> u64 {
         let mut sum = 0u64;
         let is_in_part = |checksum| checksum % parts == part;
-        // The rows of a user are in the part of its name, so that few are visited. An earlier data format selects them like all others.
-        let by_user = self.version >= Version::MEMBERSHIP_PAGES;
-        let of_users = self
-            .topic_memberships
-            .user_keys(|it| !by_user || is_in_part(it));
-        let of_users = of_users.filter(|key| by_user || is_in_part(crc32fast::hash(key)));
+        // The rows of a user are in the part of its name, so that few are visited.
+        let of_users = self.topic_memberships.user_keys(is_in_part);
         let others = self
             .replicated_keys(is_in_part)
             .filter(|key| is_in_part(crc32fast::hash(key)));

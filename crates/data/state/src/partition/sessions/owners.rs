@@ -14,6 +14,8 @@ pub(super) struct Owners {
     counts: HashMap<Arc<str>, Counts, foldhash::fast::RandomState>,
     /// The [`address`] of the user's name, and the session number, for each persistent session.
     persistent: BTreeSet<(usize, u32)>,
+    /// The same for the other sessions.
+    transient: BTreeSet<(usize, u32)>,
     /// The numbers of persistent sessions that users have.
     amounts: Amounts,
     /// The memory of the sessions of each user.
@@ -110,11 +112,14 @@ impl Owners {
         shared
     }
 
-    /// Indexes a session whose owner was [counted in](Self::count_in), if it is persistent.
+    /// Indexes a session whose owner was [counted in](Self::count_in).
     pub(super) fn link(&mut self, session: &Session, number: u32) {
-        if let (Some(name), true) = (&session.owner, session.is_persistent)
-            && let Some(counts) = self.counts.get_mut(name)
-        {
+        let Some(name) = &session.owner else {
+            return;
+        };
+        if !session.is_persistent {
+            self.transient.insert((address(name), number));
+        } else if let Some(counts) = self.counts.get_mut(name) {
             self.persistent.insert((address(name), number));
             let before = u64::from(counts.persistent);
             self.amounts.replace(before, before + 1);
@@ -124,14 +129,23 @@ impl Owners {
 
     /// The numbers of a user's persistent sessions.
     pub(super) fn persistent_sessions(&self, name: &str) -> Vec<u32> {
-        let Some((name, _)) = self.counts.get_key_value(name) else {
-            return Vec::new();
-        };
-        let of_user = (address(name), 0)..=(address(name), u32::MAX);
-        self.persistent
-            .range(of_user)
-            .map(|(_, number)| *number)
-            .collect()
+        self.numbers_in(&self.persistent, name).collect()
+    }
+
+    /// The numbers of all sessions of a user.
+    pub(super) fn sessions(&self, name: &str) -> impl Iterator<Item = u32> {
+        let persistent = self.numbers_in(&self.persistent, name);
+        persistent.chain(self.numbers_in(&self.transient, name))
+    }
+
+    fn numbers_in<'a>(
+        &self,
+        index: &'a BTreeSet<(usize, u32)>,
+        name: &str,
+    ) -> impl Iterator<Item = u32> + use<'a> {
+        let user = self.counts.get_key_value(name).map(|(it, _)| address(it));
+        let entries = user.map(|it| index.range((it, 0)..=(it, u32::MAX)));
+        entries.into_iter().flatten().map(|(_, number)| *number)
     }
 
     /// Removes a session from its user's count and from the index.
@@ -141,6 +155,8 @@ impl Owners {
                 let before = u64::from(counts.persistent);
                 self.amounts.replace(before, before - 1);
                 counts.persistent -= 1;
+            } else {
+                self.transient.remove(&(address(name), number));
             }
             counts.all -= 1;
             if counts.all == 0 && counts.memory == 0 {

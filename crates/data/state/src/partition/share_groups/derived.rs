@@ -46,6 +46,8 @@ pub(super) struct Derived {
     pub(super) offline: BTreeSet<JoinId>,
     /// The groups that have returned messages, or topics that are behind.
     pub(super) with_returned: BTreeSet<ShareGroupId>,
+    /// The groups that have open messages.
+    pub(super) with_open: BTreeSet<ShareGroupId>,
     /// The [batches](super::batches) of connected members, by node and then by log index.
     batches: BTreeSet<(NodeIncarnation, u64, JoinId)>,
     /// The number of messages in those batches.
@@ -65,6 +67,8 @@ pub(super) struct Derived {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Counted {
     open: u64,
+    /// The open messages whose rows no checkpoint has yet.
+    unstored: usize,
     topics: Extras,
 }
 
@@ -97,6 +101,10 @@ impl Derived {
         self.counted.open
     }
 
+    pub(super) const fn unstored(&self) -> usize {
+        self.counted.unstored
+    }
+
     pub(super) const fn assigned_memory(&self) -> u64 {
         self.assigned as u64 * ASSIGNMENT_BYTES + self.counted.topics.text_bytes
     }
@@ -111,15 +119,23 @@ impl Derived {
         }
         let new = Counted {
             open: group.open.len() as u64,
+            unstored: group.open.unstored(),
             topics: order.map(TopicOrder::extras).unwrap_or_default(),
         };
+        match (group.counted.open, new.open) {
+            (0, 1..) => drop(self.with_open.insert(group.id)),
+            (1.., 0) => drop(self.with_open.remove(&group.id)),
+            _ => {}
+        }
         self.uncount(std::mem::replace(&mut group.counted, new));
         self.counted.open += new.open;
+        self.counted.unstored += new.unstored;
         self.counted.topics += new.topics;
     }
 
     fn uncount(&mut self, old: Counted) {
         self.counted.open -= old.open;
+        self.counted.unstored -= old.unstored;
         self.counted.topics -= old.topics;
     }
 
@@ -154,6 +170,7 @@ impl Derived {
         self.row_bytes -= group_memory(&group.filter);
         self.by_filter.remove(&group.filter);
         self.with_returned.remove(&group.id);
+        self.with_open.remove(&group.id);
         self.uncount(group.counted);
         self.numbers.remove(&group.number);
         self.by_topic.remove(&group.filter.unshared(), group.number);

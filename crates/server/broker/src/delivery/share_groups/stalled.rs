@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use magpie_failpoint::{Exempt, exempt};
 use magpie_inbox::{Inbox, QueueLock, ShareProgress};
 use magpie_state::{ClientId, PartitionId, Position, Record};
 use tokio_util::sync::CancellationToken;
@@ -119,34 +120,47 @@ pub(super) async fn watch(
     metrics: Arc<Metrics>,
     stop: CancellationToken,
 ) {
-    let mut detectors: HashMap<u64, Detector, foldhash::fast::RandomState> = HashMap::default();
+    let mut detectors = Detectors::default();
     while stop
         .run_until_cancelled(magpie_task::tick(SAMPLE_EVERY))
         .await
         .is_some()
     {
-        let handles: Vec<_> = {
-            let members = shares.members.lock();
-            detectors.retain(|number, _| members.contains_key(number));
-            members.values().map(|it| Arc::clone(&it.handle)).collect()
-        };
-        let (now, mut stalled) = (Instant::now(), Vec::new());
-        for handle in handles {
-            let detector = detectors
-                .entry(handle.number)
-                .or_insert_with(|| Detector::new(now));
-            if detector.handle_sample(Sample::of(&handle), now) {
-                // A closed connection has already returned its messages.
-                handle.notify(MailboxEvent::Stalled);
-            }
-            if detector.raises_alarm(now) {
-                stalled.extend(handle.client().cloned());
-            }
-        }
-        stalled.sort_unstable();
+        let count = shares.members.lock().len();
+        // A stalled member causes no event, so each one has to be sampled.
+        let stalled = exempt(Exempt::FromAll, || {
+            magpie_task::visit_clients(count, || sample(&shares, &mut detectors))
+        });
         metrics.stalled_members.set(stalled.len() as f64);
         *shares.stalled.lock() = stalled;
     }
+}
+
+/// The detectors of the members, by connection number.
+type Detectors = HashMap<u64, Detector, foldhash::fast::RandomState>;
+
+/// Pauses the members that have stalled. Returns those that raise the alarm, sorted.
+fn sample(shares: &ShareGroups, detectors: &mut Detectors) -> Vec<ClientId> {
+    let handles: Vec<_> = {
+        let members = shares.members.lock();
+        detectors.retain(|number, _| members.contains_key(number));
+        members.values().map(|it| Arc::clone(&it.handle)).collect()
+    };
+    let (now, mut stalled) = (Instant::now(), Vec::new());
+    for handle in handles {
+        let detector = detectors
+            .entry(handle.number)
+            .or_insert_with(|| Detector::new(now));
+        if detector.handle_sample(Sample::of(&handle), now) {
+            // A closed connection has already returned its messages.
+            handle.notify(MailboxEvent::Stalled);
+        }
+        if detector.raises_alarm(now) {
+            stalled.extend(handle.client().cloned());
+        }
+    }
+    stalled.sort_unstable();
+    stalled
 }
 
 /// The state of a member's connection at one moment.

@@ -60,7 +60,7 @@ fn a_row_that_was_checkpointed_or_loaded_is_deleted() {
 #[test]
 fn many_open_messages_without_a_row_ask_for_a_checkpoint() {
     let (mut replica, member) = stored_group();
-    let positions = assign_new(&mut replica, member, CHANGED_MAX as u32);
+    let positions = assign_new(&mut replica, member, CHANGED_MAX.get() as u32);
     assert!(replica.state.wants_checkpoint());
     replica.send(A1, &[done(member, &positions[100..])]);
     assert!(!replica.state.wants_checkpoint());
