@@ -388,12 +388,8 @@ impl Config {
             problem("route_covers", "has too many filters: at most 64");
         }
         for cover in &self.route_covers {
-            let filter = magpie_codec::TopicFilter::try_from(cover.as_str());
-            if !filter.is_ok_and(|it| !it.is_shared() && !it.is_exact()) {
-                problem(
-                    "route_covers",
-                    &format!("\"{cover}\" is not a topic filter with + or #, and without $share"),
-                );
+            if let Err(why) = check_cover(cover) {
+                problem("route_covers", &format!("{cover:?} is not a cover: {why}"));
             }
         }
         for filter in &self.direct_filters {
@@ -405,5 +401,43 @@ impl Config {
             }
         }
         problems
+    }
+}
+
+/// Refuses what would cover no filter, or not the intended ones.
+fn check_cover(cover: &str) -> Result<(), String> {
+    let filter = magpie_codec::TopicFilter::try_from(cover).map_err(|it| it.to_string())?;
+    let why = if filter.is_shared() || cover.starts_with("$queue/") {
+        "a shared subscription cannot be covered"
+    } else if filter.levels().any(|it| matches!(it, "%u" | "%c")) {
+        "only ACL rules have %u and %c, so write + for that level"
+    } else if cover.contains(',') || cover.trim() != cover {
+        "write each filter as a list element of its own, without spaces around it"
+    } else if filter.is_exact() {
+        "it has no wildcard, so write + for the level in which the filters differ"
+    } else {
+        return Ok(());
+    };
+    Err(why.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_mistaken_cover_is_refused_with_its_cause() {
+        for (cover, cause) in [
+            ("cmd/#/x", "not its last level"),
+            ("cmd/dev+", "not a whole level"),
+            ("cmd/*", "no wildcard"),
+            ("cmd/%u/#", "ACL rules"),
+            ("$share/g/cmd/+", "shared"),
+            ("$queue/cmd/+", "shared"),
+            ("cmd/+/a,job/+/b", "list element"),
+            (" cmd/+", "spaces"),
+        ] {
+            let why = super::check_cover(cover).expect_err(cover);
+            assert!(why.contains(cause), "{cover}: {why}");
+        }
+        assert_eq!(super::check_cover("cmd/+/set"), Ok(()));
     }
 }

@@ -175,7 +175,7 @@ pub(crate) fn of_node(
         raise(Kind::SplitCluster, Severity::Critical, &what);
     }
     if status.log.space != "ok" {
-        let what = "The disk is nearly full, and QoS 1 and 2 messages are refused: free up space for the data directory";
+        let what = "The free disk space is below the reserve in magpie_disk_reserved_bytes, which grows with the stored data, so QoS 1 and 2 messages are refused: enlarge the disk, or delete other files, retained messages or sessions";
         raise(Kind::DiskFull, Severity::Critical, what);
     }
     let behind = status.groups.iter().map(|group| {

@@ -3,12 +3,15 @@
 //! It asks about each topic once, and then visits only the messages that it deletes. So a pass takes no longer with a larger backlog.
 //! Retention begins no further pass while nothing has changed since the last one began.
 
+use std::time::Duration;
+
 use magpie_codec::TopicName;
 use magpie_failpoint::Size;
 use magpie_partitions::index::PartitionIndex;
 use magpie_partitions::replica_task::{Partition, propose};
 use magpie_state::partition::PartitionCommand;
 use magpie_state::{PartitionId, Position};
+use tokio::time::Instant;
 
 use super::undelivered::{Revisions, UndeliveredQuery};
 
@@ -16,6 +19,10 @@ use super::undelivered::{Revisions, UndeliveredQuery};
 const TOPICS_MAX: Size<usize> = Size::new(8192, "trim", 2);
 /// The most messages that one command deletes.
 const MESSAGES_MAX: Size<usize> = Size::new(32_768, "trim", 10);
+/// A pass that deletes nothing is followed by a pause of this many times its duration. Any client can
+/// change the revisions, and would otherwise keep the leaders busy.
+const PAUSE_FACTOR: u32 = 20;
+const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// The passes of retention in one term. Each may take many rounds.
 #[derive(Default)]
@@ -24,6 +31,7 @@ pub(super) struct Passes {
     swept: Option<TopicName>,
     /// The revisions before the current pass, or before the last one if that is complete.
     began_at: Option<Revisions>,
+    paused_until: Option<Instant>,
 }
 
 impl Passes {
@@ -36,6 +44,10 @@ impl Passes {
         query: &UndeliveredQuery<'_>,
         batches: usize,
     ) -> Option<()> {
+        if self.paused_until.is_some_and(|it| Instant::now() < it) {
+            magpie_failpoint::case!("a sweep pauses after a pass in vain");
+            return Some(());
+        }
         // A failure leaves no revisions behind, so that another pass follows.
         let mut began_at = self.began_at.take();
         if self.swept.is_none() {
@@ -52,13 +64,18 @@ impl Passes {
             }
             began_at = Some(now);
         }
-        sweep(partition, group, index, query, &mut self.swept, batches).await?;
+        let began = Instant::now();
+        let has_deleted = sweep(partition, group, index, query, &mut self.swept, batches).await?;
+        let pause = (began.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX);
+        let is_in_vain = !has_deleted && self.swept.is_none();
+        self.paused_until = is_in_vain.then(|| Instant::now() + pause);
         self.began_at = began_at;
         Some(())
     }
 }
 
 /// Checks at most `batches` of the topics after `swept`, which is `None` at the start and at the end of a pass.
+/// Returns whether it deleted a message.
 pub async fn sweep(
     partition: PartitionId,
     group: &Partition,
@@ -66,7 +83,8 @@ pub async fn sweep(
     undelivered_query: &UndeliveredQuery<'_>,
     swept: &mut Option<TopicName>,
     batches: usize,
-) -> Option<()> {
+) -> Option<bool> {
+    let mut has_deleted = false;
     for _ in 0..batches {
         let kept = index
             .kept_topics(swept.as_ref(), TOPICS_MAX.get())
@@ -98,6 +116,7 @@ pub async fn sweep(
             positions.retain(|position| !needed.is_inflight(*position));
             if !positions.is_empty() {
                 propose(group, &PartitionCommand::ForgetKept { positions }).await?;
+                has_deleted = true;
             }
         }
         *swept = kept.next;
@@ -105,5 +124,5 @@ pub async fn sweep(
             break;
         }
     }
-    Some(())
+    Some(has_deleted)
 }

@@ -20,7 +20,6 @@ use tokio_util::sync::CancellationToken;
 use crate::auth::access::{Access, audit_reason};
 use crate::handle::Handle;
 use crate::mailbox::Wakes;
-use crate::operator::clients;
 use crate::registry::Registry;
 
 /// The number of revocations whose closed connections a node remembers.
@@ -93,7 +92,7 @@ fn of(registry: &Registry, affected: Affected<'_>) -> Vec<Arc<Handle>> {
     match affected {
         Affected::Client(id) => Text::try_from(id)
             .map_or_else(|_| Vec::new(), |it| registry.of(&ClientId(it)).into_vec()),
-        Affected::User(name) => clients::of_user(registry, name),
+        Affected::User(name) => registry.of_username(name),
     }
 }
 

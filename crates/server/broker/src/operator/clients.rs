@@ -66,7 +66,7 @@ struct Candidate {
 pub(crate) fn find(clients: &Clients, query: &ClientQuery) -> ClientPage {
     let (registry, limit) = (&clients.registry, query.limit.max(1));
     if let Some(username) = &query.username {
-        return page_of(clients, query, [of_user(registry, username)]);
+        return page_of(clients, query, [registry.of_username(username)]);
     }
     let after = query
         .after
@@ -142,23 +142,22 @@ pub(crate) fn online(registry: &Registry, usernames: HashSet<String>) -> Vec<Str
 }
 
 pub(crate) fn is_online(registry: &Registry, username: &str) -> bool {
-    of_user(registry, username).iter().any(|it| is_attached(it))
+    registry
+        .of_username(username)
+        .iter()
+        .any(|it| is_attached(it))
 }
 
 /// Closes a user's connections, including those that are still attaching. Returns their client ids.
 pub(crate) fn kick_user(registry: &Registry, username: &str) -> Vec<ClientId> {
     let mut kicked = Vec::new();
-    for handle in of_user(registry, username) {
+    for handle in registry.of_username(username) {
         if !handle.mailbox.is_evicted() {
             handle.mailbox.evict(Eviction::Kicked);
             kicked.extend(handle.client().cloned());
         }
     }
     kicked
-}
-
-pub(crate) fn of_user(registry: &Registry, username: &str) -> Vec<Arc<Handle>> {
-    Text::try_from(username).map_or_else(|_| Vec::new(), |it| registry.of_user(&it))
 }
 
 pub(crate) fn is_attached(handle: &Handle) -> bool {

@@ -45,7 +45,7 @@ pub(crate) async fn connected(
 ) -> Vec<(ClientId, Outcome)> {
     let handles = match only {
         Some(client) => registry.of(client).into_vec(),
-        None => clients::of_user(registry, username),
+        None => registry.of_username(username),
     };
     let filters = filters_of(change);
     let mut asked = Vec::new();

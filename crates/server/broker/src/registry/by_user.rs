@@ -62,6 +62,11 @@ impl Registry {
         of_user.map(|(_, handle)| Arc::clone(handle)).collect()
     }
 
+    /// As [`of_user`](Self::of_user), for a name that may not be valid.
+    pub(crate) fn of_username(&self, name: &str) -> Vec<Arc<Handle>> {
+        Text::try_from(name).map_or_else(|_| Vec::new(), |it| self.of_user(&it))
+    }
+
     fn key_of(&self, handle: &Handle) -> Option<(Text, u64)> {
         let identity = self
             .by_user
