@@ -34,6 +34,7 @@ mod outcast;
 mod partial_partition;
 mod permissions;
 mod rebalance;
+mod receipts;
 pub(crate) mod receiver;
 mod refill;
 mod refusals;

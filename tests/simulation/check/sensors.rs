@@ -72,8 +72,11 @@ fn sink_is_accurate(record: &Record, found: &mut Found) {
     let mut ids = BTreeMap::new();
     let mut firsts = Vec::new();
     for (index, id) in &record.sensors.sunk {
-        if !record.sensors.readings[*index].topic.has_sink {
-            found.add("only a sink with `qos0` gets a reading", index);
+        if !record.sink_takes(*index) {
+            found.add(
+                "only a sink with `qos0` gets a reading, and only by its condition",
+                index,
+            );
         }
         match ids.insert(index, id) {
             None => firsts.push(*index),
@@ -93,7 +96,7 @@ fn sink_is_accurate(record: &Record, found: &mut Found) {
 pub(super) fn sink_gets_all(record: &Record, found: &mut Found) {
     for (index, reading) in record.owed_readings(Source::Live, Span::UNSENT) {
         let mut sunk = record.sensors.sunk.iter();
-        if reading.topic.has_sink && !reading.may_overflow && !sunk.any(|it| it.0 == index) {
+        if record.sink_takes(index) && !reading.may_overflow && !sunk.any(|it| it.0 == index) {
             found.add("without a fault, the sink gets every reading", index);
         }
     }

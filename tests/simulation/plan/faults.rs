@@ -101,6 +101,9 @@ pub(crate) enum Fault {
     /// Ends connections for each cause, kills a node for the duration, and checks the events and the
     /// alarm about conflicts. It needs `cluster.connection_events`, and occurs only once in a plan.
     ConnectionEvents,
+    /// Sends commands with receipts to meters, kills their nodes for the duration, and checks the receipts and the notices
+    /// that they have caught up. It needs no limit on a session's queue, and occurs only once in a plan.
+    Receipts,
     /// A client answers or clears the retained messages of a client on another node.
     RetainedAnswers,
     /// Erases a stored, retained QoS 0 message, and two members of which only one has written.

@@ -88,6 +88,17 @@ impl Reading {
 }
 
 impl Record {
+    /// Whether the sink has a template, and a condition that leaves out every fifth reading.
+    pub(crate) const fn sink_is_selective(&self) -> bool {
+        self.plan.seed % 16 < 4
+    }
+
+    /// Whether the sink is meant to send this reading.
+    pub(crate) fn sink_takes(&self, index: usize) -> bool {
+        let is_left_out = self.sink_is_selective() && index.is_multiple_of(5);
+        self.sensors.readings[index].topic.has_sink && !is_left_out
+    }
+
     /// The reading with this payload. One that no sensor has sent to the topic is a violation.
     pub(crate) fn identify_reading(&mut self, topic: &str, payload: &str) -> Option<usize> {
         let is_sent = |index: &usize| {

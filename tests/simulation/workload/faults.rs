@@ -68,6 +68,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::CleanStart
         | Fault::Erasures
         | Fault::ConnectionEvents
+        | Fault::Receipts
         | Fault::OrderedQueue
         | Fault::Refusals
         | Fault::MembershipFiles(_)
@@ -254,6 +255,7 @@ pub(super) async fn apply(
         Fault::CleanStart => Box::pin(clean_start::observe(world)).await?,
         Fault::Erasures => Box::pin(super::erasures::observe(world)).await?,
         Fault::ConnectionEvents => Box::pin(connections::observe(world, time)).await?,
+        Fault::Receipts => Box::pin(super::receipts::observe(world, time)).await?,
         Fault::OrderedQueue => Box::pin(ordered_queue::observe(world)).await?,
         Fault::Refusals => Box::pin(refusals::observe(world)).await?,
         Fault::AddNode => {

@@ -73,10 +73,15 @@ pub(crate) async fn start(world: &Rc<World>) -> Fleet {
         request.with(limits).insist(world).await;
     }
     let filters = TOPICS.iter().filter(|it| it.has_sink).map(|it| it.name);
-    let sink = json!({
+    let mut sink = json!({
         "url": format!("http://{CLIENTS}:{PORT}/"), "filters": Vec::from_iter(filters),
         "batch": 5, "qos0": true, "probe": false,
     });
+    if world.record.borrow().sink_is_selective() {
+        sink["where"] = json!("json is number and json % 5 != 0");
+        sink["body"] = json!(r#"{"subject": {{ topic }}, "data": {{ json }}, "id": "{{ id }}"}"#);
+        count("fleet: the sink has a condition and a template");
+    }
     let request = Request::new("POST", "sinks/fleet").accepting(&[409]);
     request.with(sink).insist(world).await;
     // The other nodes follow within a heartbeat.
@@ -366,9 +371,14 @@ async fn read(world: &World, topic: Topic, is_forward: bool) -> Option<()> {
 async fn receive(world: Rc<World>, request: hyper::Request<Incoming>) -> Response<Full<Bytes>> {
     let status = match request.into_body().collect().await {
         Ok(body) if world.receiver_faults.get() == 0 => {
-            let events: Vec<Value> = serde_json::from_slice(&body.to_bytes()).expect("a batch");
-            let mut record = world.record.borrow_mut();
-            for event in events {
+            let (body, mut record) = (body.to_bytes(), world.record.borrow_mut());
+            let events: Result<Vec<Value>, _> = match record.sink_is_selective() {
+                true => serde_json::Deserializer::from_slice(&body)
+                    .into_iter()
+                    .collect(),
+                false => serde_json::from_slice(&body),
+            };
+            for event in events.expect("a batch") {
                 let text = |field: &str| event[field].as_str().unwrap_or_default();
                 // A payload that is a number arrives as JSON.
                 let payload = event["data"].to_string();

@@ -202,6 +202,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "access",
             "audit",
+            "auth",
             "broker",
             "cluster",
             "codec",

@@ -79,8 +79,12 @@ crate::description::declare! {
     SINK_DEAD_LETTERS_TOTAL: Counter(sink) = "magpie_sink_dead_letters_total";
     /// Messages of the partitions that this node leads which a sink's receiver has accepted.
     SINK_DELIVERED_TOTAL: Counter(sink) = "magpie_sink_delivered_total";
+    /// Messages that expired or were erased in a sink's backlog before it could send them, since it was added.
+    SINK_EXPIRED_MESSAGES: Gauge(sink) = "magpie_sink_expired_messages";
     /// Attempts of this node to deliver to a sink that ended in a retry or a pause.
     SINK_FAILURES_TOTAL: Counter(sink) = "magpie_sink_failures_total";
+    /// Messages that a sink's condition or template has left out, since it was added.
+    SINK_FILTERED_MESSAGES: Gauge(sink) = "magpie_sink_filtered_messages";
     /// Messages in a sink's backlog. Only the control group's leader reports the gauges of sinks; other nodes report 0 or nothing.
     SINK_LAG_MESSAGES: Gauge(sink) = "magpie_sink_lag_messages";
     /// Age of the oldest message in a sink's backlog.

@@ -59,6 +59,8 @@ crate::description::declare! {
     /// Publishes refused because the disk is nearly full (disk_full), or because of a limit on retained messages or idempotency keys (retained),
     /// pending deletes (deletes), scheduled messages (delayed), a user's history (history_quota) or replicated state (memory).
     PUBLISHES_REFUSED_TOTAL: Counter(reason) = "magpie_publishes_refused_total";
+    /// Receipts that were committed for the acknowledgements of this node's clients.
+    RECEIPTS_TOTAL: Counter = "magpie_receipts_total";
     /// RETAIN flags of MQTT 3.1 and 3.1.1 clients that were ignored.
     RETAIN_IGNORED_TOTAL: Counter = "magpie_retain_ignored_total";
     /// Size of the retained messages of a partition that this node leads.

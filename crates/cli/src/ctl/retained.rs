@@ -71,6 +71,7 @@ fn list(
             filter: Some(filter.to_owned()),
             limit: page.limit,
             after: page.after,
+            payloads: None,
         })
     })?;
     messages.print(json, table);

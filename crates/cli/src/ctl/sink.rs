@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use bytesize::ByteSize;
 use clap::{ArgGroup, Args, Subcommand};
-use magpie_admin::api::sinks::{BlockingMessage, Sink, SinkSettings, Skip};
+use magpie_admin::api::sinks::{BlockingMessage, Sink, SinkPreview, SinkSettings, Skip};
 use magpie_admin_client::{Answer, NodeHttp};
 use magpie_audit::escape;
 use serde_json::json;
@@ -48,7 +48,7 @@ enum Command {
         #[command(flatten)]
         options: Options,
     },
-    /// Change the secrets, the destination, the budget or --qos0 of a sink; the other settings and its backlog stay
+    /// Change the secrets, the destination, the condition, the template, the budget or --qos0 of a sink; the other settings and its backlog stay
     ///
     /// To rotate a secret, set a file with the old and the new one, switch the receiver to the new one, and then set a file with only that.
     Set {
@@ -165,7 +165,29 @@ fn print(response: &Answer<Sink>, json: bool) -> anyhow::Result<()> {
         ByteSize(sink.bytes_max)
     );
     print_notes(&sink);
+    sink.preview.iter().for_each(|it| print_preview(it, &sink));
     Ok(())
+}
+
+fn print_preview(preview: &SinkPreview, sink: &Sink) {
+    let (topic, payload) = (escape(&preview.topic), printable(&preview.payload));
+    println!("for a sample message on {topic} with the payload {payload}");
+    match preview.holds.filter(|_| sink.condition.is_some()) {
+        Some(true) => println!("  the condition holds"),
+        Some(false) => println!("  the condition does not hold, so the message is left out"),
+        None => {}
+    }
+    if let Some(line) = &preview.line {
+        println!("  the line is {}", printable(line));
+    }
+    if let Some(error) = &preview.error {
+        println!("  it becomes a dead letter, because {error}; try a real payload with --sample");
+    }
+}
+
+/// Keeps the backslashes of a line, so that it can be compared with the receiver's format.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
 }
 
 fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
@@ -186,6 +208,8 @@ fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         "DEAD LETTERS",
         "MISSED",
         "SKIPPED",
+        "FILTERED",
+        "EXPIRED",
         "LAST ERROR",
     ]);
     for sink in &sinks {
@@ -205,6 +229,8 @@ fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
             &sink.dead_letters,
             &sink.missed,
             &sink.skipped,
+            &sink.filtered,
+            &sink.expired,
             &error.as_deref().unwrap_or("-"),
         ]);
     }
@@ -238,6 +264,23 @@ fn print_notes(sink: &Sink) {
     }
     if sink.qos0 {
         println!("{name} also gets QoS 0 messages, which are stored at most once");
+    }
+    if let Some(condition) = &sink.condition {
+        println!(
+            "{name} sends only the messages where {}",
+            printable(condition)
+        );
+    }
+    if sink.body.is_some() && !sink.body_deletes {
+        println!(
+            "deletes and erasures do not reach the receiver of {name}, because its template has no --body-deletes"
+        );
+    }
+    if sink.expired > 0 {
+        println!(
+            "{name} has left out {} messages that expired or were erased before it could send them",
+            sink.expired
+        );
     }
     if let Some(rate) = sink.rate {
         println!("{name} sends at most {rate} messages a second on each connection");

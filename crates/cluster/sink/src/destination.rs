@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::choices::{Compression, ContentType, Mechanism, MqttVersion, Sasl};
+pub use self::choices::{BodyFormat, Compression, ContentType, Mechanism, MqttVersion, Sasl};
 
 /// The largest value of [`Destination::batch`].
 pub const BATCH_MAX: u32 = 10_000;
@@ -71,6 +71,18 @@ pub struct Destination {
     /// Rejections pause the sink only if they concern this many senders.
     #[serde(skip_serializing_if = "is_default")]
     pub pause_senders: Option<NonZeroU8>,
+    /// An expression that selects the messages to send.
+    #[serde(rename = "where", skip_serializing_if = "is_default")]
+    pub condition: Option<String>,
+    /// HTTP: a template that renders each message as one line.
+    #[serde(skip_serializing_if = "is_default")]
+    pub body: Option<String>,
+    /// The syntax of those lines.
+    #[serde(skip_serializing_if = "is_default")]
+    pub body_format: BodyFormat,
+    /// Whether the template also gets deletes and the notices of erasures.
+    #[serde(skip_serializing_if = "is_default")]
+    pub body_deletes: bool,
 }
 
 /// A [`Destination`] without its secrets.
@@ -110,6 +122,14 @@ pub struct Redacted {
     pub rate: Option<NonZeroU32>,
     /// As [`Destination::pause_senders`].
     pub pause_senders: Option<NonZeroU8>,
+    /// As [`Destination::condition`].
+    pub condition: Option<String>,
+    /// As [`Destination::body`].
+    pub body: Option<String>,
+    /// As [`Destination::body_format`], with a template.
+    pub body_format: Option<BodyFormat>,
+    /// As [`Destination::body_deletes`].
+    pub body_deletes: bool,
 }
 
 /// Why a destination is unusable. It quotes no secret.
@@ -152,6 +172,10 @@ impl Destination {
             mqtt_version: is(Kind::Mqtt).then_some(self.mqtt_version),
             rate: self.rate,
             pause_senders: self.pause_senders,
+            condition: self.condition.clone(),
+            body: self.body.clone(),
+            body_format: self.body.is_some().then_some(self.body_format),
+            body_deletes: self.body_deletes,
         }
     }
 
@@ -220,6 +244,7 @@ impl Destination {
             ("secrets", !self.secrets.is_empty(), Kind::Http),
             ("headers", !self.headers.is_empty(), Kind::Http),
             ("content_type", !is_default(&self.content_type), Kind::Http),
+            ("body", self.body.is_some(), Kind::Http),
             ("sasl", self.sasl.is_some(), Kind::Kafka),
             ("compression", !is_default(&self.compression), Kind::Kafka),
             ("topic_prefix", self.topic_prefix.is_some(), Kind::Mqtt),

@@ -19,6 +19,8 @@ pub struct Event {
     pub client_id: Option<Text>,
     /// The topic, payload, properties and sender. Its stamp is not read.
     pub message: Arc<Message>,
+    /// The result of the sink's template, which a webhook gets in place of a CloudEvent.
+    pub line: Option<String>,
 }
 
 /// The user properties that a receiver gets. A publisher's own `magpie-sender` is left out, as it could be taken for the verified sender.

@@ -1,4 +1,4 @@
-//! Posts CloudEvents to a webhook. Headers carry only ids, times and the operator's own values; all text of publishers is in the body.
+//! Posts CloudEvents, or the lines of a template, to a webhook. Headers carry only ids, times and the operator's own values; all text of publishers is in the body.
 
 mod answer;
 mod target;
@@ -23,11 +23,13 @@ pub(crate) use self::target::Target;
 use crate::cloud_event::Encoder;
 use crate::outcome::Accepted;
 use crate::stream::CONNECT_TIMEOUT;
-use crate::{ContentType, Destination, Event, Failure, FailureKind, Invalid, trust};
+use crate::{BodyFormat, ContentType, Destination, Event, Failure, FailureKind, Invalid, trust};
 
 const ONE: &str = "application/cloudevents+json; charset=utf-8";
 const BATCH: &str = "application/cloudevents-batch+json; charset=utf-8";
 const JSON: &str = "application/json";
+const JSON_LINES: &str = "application/x-ndjson";
+const TEXT: &str = "text/plain; charset=utf-8";
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A response body is read only to reuse the connection. One that is larger or slower closes it.
 const DRAIN_BYTES_MAX: usize = 64 << 10;
@@ -42,6 +44,8 @@ pub(crate) struct Webhook {
     clock: Clock,
     is_batched: bool,
     content_type: ContentType,
+    /// The format of the template's lines, if the sink has one.
+    body_format: Option<BodyFormat>,
     pooled: Connections,
     /// Opens a new connection for each request.
     fresh: Connections,
@@ -75,6 +79,10 @@ impl Webhook {
             clock: clock.clone(),
             is_batched: destination.batch.is_some(),
             content_type: destination.content_type,
+            body_format: destination
+                .body
+                .is_some()
+                .then_some(destination.body_format),
             pooled: builder.build(connector.clone()),
             fresh: builder.pool_max_idle_per_host(0).build(connector),
         })
@@ -89,10 +97,7 @@ impl Webhook {
         let deadline = Instant::now() + timeout;
         let per_request = if self.is_batched { events.len() } else { 1 };
         for events in events.chunks(per_request) {
-            let (content_type, body) = match self.is_batched {
-                true => (BATCH, self.encoder.batch(events)),
-                false => (ONE, self.encoder.one(events[0])),
-            };
+            let (content_type, body) = self.body(events);
             let request = self.post(&webhook_id(events), content_type, body);
             judge(self.exchange(request, deadline).await, timeout)?;
             accepted.extend(events.iter().map(|it| it.id));
@@ -100,14 +105,29 @@ impl Webhook {
         Ok(())
     }
 
+    /// The Content-Type and the body of a request.
+    fn body(&self, events: &[&Event]) -> (&'static str, Vec<u8>) {
+        let content_type = match (self.body_format, events) {
+            (None, [event]) if !self.is_batched => return (ONE, self.encoder.one(event)),
+            (None, _) => return (BATCH, self.encoder.batch(events)),
+            (Some(BodyFormat::Json), _) if self.is_batched => JSON_LINES,
+            (Some(BodyFormat::Json), _) => JSON,
+            (Some(BodyFormat::Influx | BodyFormat::Text), _) => TEXT,
+        };
+        let lines = events.iter().filter_map(|it| it.line.as_deref());
+        let body = String::from_iter(lines.flat_map(|it| [it, "\n"]));
+        (content_type, body.into_bytes())
+    }
+
     /// Posts an empty batch, which passes the receiver's routing, authorization and signature check, and holds nothing to store.
     pub(crate) async fn probe(&self, timeout: Duration) -> Result<(), Failure> {
         let deadline = Instant::now() + timeout;
         let id = format!("probe-{}", self.clock.now_ms());
-        let request = self.post(&id, BATCH, self.encoder.batch(&[]));
+        let (content_type, body) = self.body(&[]);
+        let request = self.post(&id, content_type, body);
         let result = self.exchange(request.clone(), deadline).await;
-        // A receiver of single events need not understand an array.
-        let is_acceptable = !self.is_batched
+        // A receiver of single events need not understand an array, nor one of lines an empty body.
+        let is_acceptable = (!self.is_batched || self.body_format.is_some())
             && match &result {
                 Ok(answer) if answer.status == 500 => self.is_alive(request, deadline).await,
                 Ok(answer) => matches!(answer.status.as_u16(), 400 | 415 | 422),

@@ -90,7 +90,7 @@ pub(crate) async fn within<T>(
 }
 
 /// Errors of libraries can quote a peer's text, such as the names in its certificate.
-fn one_line(reason: &str) -> String {
+pub(crate) fn one_line(reason: &str) -> String {
     let mut line = reason.replace(char::is_control, " ");
     line.truncate(line.floor_char_boundary(REASON_BYTES_MAX));
     line

@@ -1,7 +1,7 @@
 //! Validates a destination for its protocol.
 
 use crate::destination::Kind;
-use crate::{Destination, Invalid, http, kafka, mqtt, trust};
+use crate::{Destination, Invalid, Shape, http, kafka, mqtt, trust};
 
 /// A validated destination.
 pub(crate) enum Protocol {
@@ -16,7 +16,8 @@ impl Destination {
     /// # Errors
     /// The first invalid field.
     pub fn validate(&self) -> Result<(), Invalid> {
-        self.parse().map(drop)
+        self.parse()?;
+        Shape::new(self).map(drop)
     }
 
     pub(crate) fn parse(&self) -> Result<Protocol, Invalid> {

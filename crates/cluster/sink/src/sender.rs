@@ -13,7 +13,7 @@ use crate::link::{Precedents, Route};
 use crate::mqtt::{Bridge, Session};
 use crate::pace::Pace;
 use crate::protocol::Protocol;
-use crate::{Destination, Invalid, Link};
+use crate::{Destination, Invalid, Link, Shape};
 use magpie_clock::Clock;
 
 /// A caller ends a batch when its messages reach this size.
@@ -27,6 +27,7 @@ const BATCH_DEFAULT: u32 = 1000;
 #[derive(Clone)]
 pub struct Sender {
     client: Client,
+    shape: Arc<Shape>,
     batch_max: usize,
     timeout: Duration,
     rate: Option<NonZeroU32>,
@@ -80,6 +81,7 @@ impl Sender {
         };
         Ok(Self {
             client,
+            shape: Arc::new(Shape::new(destination)?),
             batch_max: destination.batch.unwrap_or(batch_default) as usize,
             timeout: Duration::from_millis(destination.effective_timeout_ms().into()),
             rate: destination.rate,
@@ -92,6 +94,12 @@ impl Sender {
     #[must_use]
     pub const fn batch_max(&self) -> usize {
         self.batch_max
+    }
+
+    /// The sink's condition and template, which the caller applies before it sends an event.
+    #[must_use]
+    pub fn shape(&self) -> &Shape {
+        &self.shape
     }
 
     /// The link for the messages of one of the cluster's partitions.

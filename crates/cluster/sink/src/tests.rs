@@ -9,6 +9,7 @@ mod kafka;
 mod kafka_server;
 mod mqtt;
 mod mqtt_server;
+mod shapes;
 mod suspects;
 mod tls;
 mod web_server;
@@ -33,6 +34,7 @@ fn event(position: u64, topic: &str, payload: impl AsRef<[u8]>) -> Event {
         qos: QoS::AtLeastOnce,
         retain: false,
         client_id: None,
+        line: None,
         message: Arc::new(Message {
             topic: topic.try_into().unwrap(),
             payload: Bytes::copy_from_slice(payload.as_ref()),
@@ -61,6 +63,7 @@ fn full_event() -> Event {
         user_properties: pairs.map(|(name, value)| (text(name), text(value))).into(),
         amendment: None,
         scheduled: None,
+        wants_receipts: false,
     }));
     event
 }

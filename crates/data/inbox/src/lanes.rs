@@ -270,6 +270,16 @@ impl Lanes {
         }
     }
 
+    /// The position up to which each lane has to hand over messages, to have all that are queued now. Returns `None` while a lane is resuming.
+    pub(crate) fn ends(&self) -> Option<Positions> {
+        let end_of = |lane: &Lane| match lane.source {
+            Source::Live => Some((lane.partition, lane.handed)),
+            Source::Behind { missed } => Some((lane.partition, missed)),
+            Source::Resuming { .. } => None,
+        };
+        self.lanes.iter().map(end_of).collect()
+    }
+
     /// Whether any lane needs a read from the log.
     pub(crate) fn must_read(&self) -> bool {
         let mut lanes = self.lanes.iter();

@@ -21,6 +21,7 @@
 //! capacity. A non-persistent session does not hold back the log, and is disconnected if its unread messages are trimmed.
 
 mod assignments;
+mod caught_up;
 mod grant;
 mod inbox;
 mod lanes;
@@ -37,6 +38,7 @@ mod unchecked;
 mod weight;
 
 pub use assignments::{ShareDone, ShareProgress};
+pub use caught_up::CatchingUp;
 pub use grant::{Grant, Now};
 pub use inbox::{Done, Gap, Inbox};
 pub use origin::{AssignmentId, Origin, Positions};

@@ -44,11 +44,16 @@ impl LogMessage {
             reach,
             published_ms,
             owner,
+            extensions,
             mut message,
             ..
         } = publish;
         if owner.is_some() {
             Arc::make_mut(&mut message).sender = owner;
+        }
+        if extensions.wants_receipts.is_some() {
+            let properties = &mut Arc::make_mut(&mut message).properties;
+            properties.get_or_insert_default().wants_receipts = true;
         }
         // A message of the direct class has no message id.
         if reach.is_queueable(qos)

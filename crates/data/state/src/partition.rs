@@ -40,7 +40,7 @@ pub use archive::history::{
 pub use archive::qos0::Periods;
 pub use archive::series::SeriesSpec;
 pub use archive::sinks::{
-    SinkCommand, SinkCursor, SinkProgress, SinkRule, SinkRules, SinkStep, SinkWindow,
+    SinkCommand, SinkCursor, SinkOmissions, SinkProgress, SinkRule, SinkRules, SinkStep, SinkWindow,
 };
 pub use batches::append::Append;
 pub use batches::skipped::Skip;

@@ -60,12 +60,19 @@ pub(crate) struct Jwt {
 impl Jwt {
     /// `None` if no key is configured.
     pub(crate) fn new(config: &AuthConfig, web: &Web) -> Result<Option<Self>, Error> {
-        if !config.has_jwt() {
-            return Ok(None);
-        }
+        let jwt = || Self::for_setting(config, web, "auth.jwks");
+        config.has_jwt().then(jwt).transpose()
+    }
+
+    /// `setting` leads to the key set.
+    pub(crate) fn for_setting(
+        config: &AuthConfig,
+        web: &Web,
+        setting: &'static str,
+    ) -> Result<Self, Error> {
         signature::install();
-        Ok(Some(Self {
-            keys: Keys::new(config, web)?,
+        Ok(Self {
+            keys: Keys::new(config, web, setting)?,
             pool: Pool::new(config),
             clock: web.clock.clone(),
             issuers: config.jwt_issuer.clone(),
@@ -80,7 +87,7 @@ impl Jwt {
             limits: config.jwt_limits_claim.clone(),
             superuser: config.jwt_superuser_claim.clone(),
             has_warned_of_iat: AtomicBool::new(false),
-        }))
+        })
     }
 
     pub(crate) fn reconfigure(&self, config: &AuthConfig) {
@@ -104,6 +111,18 @@ impl Jwt {
                 Decision::Refuse(Refusal::BadToken(why))
             }
         }
+    }
+
+    /// The claims of a token whose signature, issuer, audience and times are valid.
+    pub(crate) async fn valid_claims(&self, token: &str) -> Result<Claims, Refusal> {
+        let claims = self.claims(token).await?.and_then(|claims| {
+            self.check_times(&claims)?;
+            self.check_audience(&claims).map(|()| claims)
+        });
+        claims.map_err(|Fault { why, what }| {
+            debug!(why, ?what, "token refused");
+            Refusal::BadToken(why)
+        })
     }
 
     /// The verified claims, or what is wrong with the token.
@@ -299,7 +318,7 @@ impl Jwt {
     }
 }
 
-type Claims = Map<String, Value>;
+pub(crate) type Claims = Map<String, Value>;
 
 const fn lifetime_s_max(config: &AuthConfig) -> u64 {
     let lifetime = config.jwt_lifetime_max;
@@ -388,7 +407,7 @@ fn header(token: &str) -> Result<Header, Fault> {
 }
 
 /// The password as text, if it has the form of a token.
-fn token(password: &[u8]) -> Option<&str> {
+pub(crate) fn token(password: &[u8]) -> Option<&str> {
     if password.split(|byte| *byte == b'.').count() != 3 {
         return None;
     }

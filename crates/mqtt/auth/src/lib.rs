@@ -21,6 +21,7 @@ mod proven;
 mod publish_check;
 mod refusal;
 mod scram;
+mod sso;
 mod turn;
 mod web;
 
@@ -37,6 +38,7 @@ pub use password_cache::PasswordCache;
 pub use publish_check::{CheckRequest, OnFailure, PublishCheck, PublishCheckConfig, Verdict};
 pub use refusal::Refusal;
 pub use scram::{METHOD as SCRAM_METHOD, Scram};
+pub use sso::{Operator, Provider, Sso, SsoConfig, SsoRefusal};
 
 /// Why a node cannot authenticate as it is configured.
 #[derive(Debug, thiserror::Error)]

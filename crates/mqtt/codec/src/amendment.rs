@@ -62,6 +62,13 @@ impl Message {
         self.properties.as_ref()?.scheduled
     }
 
+    /// Whether its publisher has asked for receipts, and may do so.
+    #[inline]
+    #[must_use]
+    pub fn wants_receipts(&self) -> bool {
+        self.properties.as_ref().is_some_and(|it| it.wants_receipts)
+    }
+
     /// The position of the original, if it is a verified edit.
     #[inline]
     #[must_use]

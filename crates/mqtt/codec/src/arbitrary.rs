@@ -94,6 +94,7 @@ pub fn message_properties() -> impl Strategy<Value = Option<Box<MessagePropertie
                     user_properties,
                     amendment: None,
                     scheduled: None,
+                    wants_receipts: false,
                 }
             },
         );

@@ -47,6 +47,8 @@ pub struct MessageProperties {
     pub amendment: Option<Amendment>,
     /// Present in a message that was scheduled: the position that it had while it waited. Only the broker sets it, and no packet has it.
     pub scheduled: Option<u64>,
+    /// Whether each acknowledgement by a subscriber causes a receipt. Only the broker sets it, and no packet has it.
+    pub wants_receipts: bool,
 }
 
 /// The declared format of a payload (section 3.3.2.3.2).
@@ -217,6 +219,7 @@ impl MessageProperties {
                 .collect(),
             amendment: self.amendment,
             scheduled: self.scheduled,
+            wants_receipts: self.wants_receipts,
         }
     }
 

@@ -31,6 +31,8 @@ const WANT_ID: &str = "id";
 const WANT_SENDER: &str = "sender";
 /// Requests a notice at the end of each replay.
 const WANT_LIVE: &str = "live";
+/// Requests a notice at the end of the retained and of the queued messages.
+const WANT_CAUGHT_UP: &str = "caught-up";
 /// Requests the cluster's name, and that no message is accepted after one that was refused.
 const WANT_BRIDGE: &str = "bridge";
 /// The user property of CONNACK with that name.
@@ -392,6 +394,7 @@ impl Connecting {
                 (WANT_ID, terms.mark.is_some()),
                 (WANT_SENDER, terms.sender == SenderProperty::Verified),
                 (WANT_LIVE, terms.wants_live),
+                (WANT_CAUGHT_UP, terms.wants_caught_up),
                 (WANT_BRIDGE, self.cluster.is_some()),
             ]
             .into_iter()
@@ -455,6 +458,7 @@ impl Terms {
             problem_information: properties.request_problem_information,
             mark: None,
             wants_live: wants(connect, WANT_LIVE),
+            wants_caught_up: wants(connect, WANT_CAUGHT_UP),
             // A client that relies on the property must not see a publisher's value, even while the cluster stores no senders.
             sender: match wants(connect, WANT_SENDER) {
                 true => SenderProperty::Removed,

@@ -63,6 +63,8 @@ pub(crate) struct Terms {
     pub(crate) mark: Option<ClusterMark>,
     /// The client has asked for a notice at the end of each replay.
     pub(crate) wants_live: bool,
+    /// It has asked for one at the end of its retained and of its queued messages.
+    pub(crate) wants_caught_up: bool,
     /// Whether deliveries name their sender.
     pub(crate) sender: SenderProperty,
 }
@@ -74,7 +76,7 @@ pub(crate) struct Established {
     pub(crate) epoch: u64,
     pub(crate) session: Session,
     /// The session was resumed, so an earlier connection may have left state that `session` does not contain.
-    is_resumed: bool,
+    pub(crate) is_resumed: bool,
     pub(crate) keep_alive: KeepAlive,
     pub(crate) aliases_in: InboundAliases,
     pub(crate) aliases_out: OutboundAliases,

@@ -3,6 +3,9 @@
 /// The topic of the notice that a replay has ended. A SUBSCRIBE to it asks for these notices, and creates no subscription.
 pub const LIVE_TOPIC: &str = "$from/live";
 
+/// The topic of the notice that retained or queued messages have ended. A SUBSCRIBE to it works as one to [`LIVE_TOPIC`] does.
+pub const CAUGHT_UP_TOPIC: &str = "$caught-up";
+
 /// The topic whose history a request to `topic` reads; empty for a list of topics. `None` if `topic` is not `$history` or below it.
 #[must_use]
 pub fn history_topic(topic: &str) -> Option<&str> {

@@ -248,6 +248,20 @@ impl Inflight {
         self.waiting_len
     }
 
+    /// A number above those of all present entries, until they are released.
+    pub(crate) fn mark(&self) -> u64 {
+        self.next_number
+    }
+
+    /// Whether the entries below a mark were sent, at QoS 2 with their PUBREL.
+    pub(crate) fn has_sent(&self, mark: u64) -> bool {
+        let mut earlier = self.slots.iter().flatten().filter(|it| it.number < mark);
+        earlier.all(|it| match it.qos() {
+            QoS::ExactlyOnce => it.step == Step::Released,
+            _ => it.step == Step::Published,
+        })
+    }
+
     /// Returns the unreleased entries in creation order, and the released entries in release order.
     pub(crate) fn in_order(&self) -> Vec<&Entry> {
         let mut entries: Vec<&Entry> = self.slots.iter().flatten().collect();

@@ -113,6 +113,8 @@ pub enum Output {
         ticket: Ticket,
         /// The id of the PUBREC.
         packet_id: PacketId,
+        /// The token of the delivery.
+        token: Token,
     },
     /// Create or replace subscriptions. Answer: [`Answer::Subscribed`](crate::Answer::Subscribed).
     Subscribe {
@@ -134,6 +136,14 @@ pub enum Output {
         number: u32,
         /// Whether anything changed, or the reason for the refusal.
         outcome: Result<bool, ReasonCode>,
+    },
+    /// The client has accepted a message whose publisher [wants receipts](Message::wants_receipts), with its first PUBACK or PUBREC. This
+    /// precedes the delivery's [`Received`](Self::Received) and [`Delivered`](Self::Delivered).
+    Receipt {
+        /// The token of the delivery.
+        token: Token,
+        /// The message.
+        message: Arc<Message>,
     },
     /// A QoS 1 or 2 [`Delivery`](crate::Delivery) has ended, and its slot in the window is free. This is emitted exactly once per delivery, unless the
     /// connection closes first.

@@ -263,6 +263,7 @@ pub(crate) fn ticket_in(output: &Output) -> Option<Ticket> {
         Output::Send(_)
         | Output::Deliver { .. }
         | Output::SubscriptionChanged { .. }
+        | Output::Receipt { .. }
         | Output::Delivered { .. }
         | Output::Note(_)
         | Output::Close { .. } => None,

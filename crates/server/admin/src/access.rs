@@ -1,13 +1,15 @@
 //! Authentication for the API and the dashboard.
 //!
-//! A request carries the API token or an API key as `Authorization: Bearer TOKEN`, or as the password of basic authentication, for which a browser can
+//! A request carries the API token, an API key or a token of single sign-on as `Authorization: Bearer TOKEN`, or as the password of basic authentication, for which a browser can
 //! prompt. The dashboard prompts by itself, so its page is the body of the 401. Without a token, a listener on loopback needs no credential. A local
 //! browser reaches loopback on behalf of any page that it shows; the checks of `Host` and `Origin` keep such pages out.
 
 mod credential;
 mod identity;
+pub(crate) mod sso;
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use axum::body::HttpBody as _;
 use axum::extract::{Request, State};
@@ -15,6 +17,7 @@ use axum::http::header::{ACCEPT, HOST, ORIGIN, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
+use magpie_auth::{Sso, SsoRefusal};
 
 use crate::caller::Caller;
 use crate::config::Tokens;
@@ -32,6 +35,7 @@ const FROM_DASHBOARD: &str = "magpie-dashboard";
 pub(crate) struct Access {
     pub(crate) state: SharedState,
     pub(crate) tokens: Tokens,
+    pub(crate) sso: Option<Arc<Sso>>,
     pub(crate) is_loopback: bool,
 }
 
@@ -45,6 +49,7 @@ enum Refusal {
     /// Why the request looks cross-origin, and what to do if it is not.
     OtherSite(String),
     Closed,
+    Sso(SsoRefusal),
 }
 
 /// Adds the [`Identity`] and the [`Credential`] to a request, or answers in the handler's place when access is refused.
@@ -89,12 +94,17 @@ impl Refusal {
             Self::Unconfirmed => "API keys cannot be checked without the control group",
             Self::OtherSite(_) => "another site's page",
             Self::Closed => "no API token is set",
+            Self::Sso(SsoRefusal::Token(why)) => why,
+            Self::Sso(SsoRefusal::NoScope(_)) => "sso.scopes gives the person no scope",
+            Self::Sso(SsoRefusal::Unavailable(_)) => {
+                "the provider of single sign-on is unavailable"
+            }
         }
     }
 
     fn key_name(&self) -> Option<&str> {
         match self {
-            Self::ExpiredKey(name) => Some(name),
+            Self::ExpiredKey(name) | Self::Sso(SsoRefusal::NoScope(name)) => Some(name),
             _ => None,
         }
     }
@@ -146,6 +156,19 @@ impl From<Refusal> for ApiError {
                 StatusCode::FORBIDDEN,
                 format!("cross-origin requests are refused; {why}"),
             ),
+            Refusal::Sso(SsoRefusal::Token(why)) => Self::new(
+                StatusCode::UNAUTHORIZED,
+                format!("the token of single sign-on is refused: {why}"),
+            ),
+            Refusal::Sso(SsoRefusal::NoScope(name)) => Self::new(
+                StatusCode::FORBIDDEN,
+                format!(
+                    "{name:?} has signed in, but sso.scopes lists none of the token's values of sso.scopes_claim"
+                ),
+            ),
+            Refusal::Sso(SsoRefusal::Unavailable(why)) => Self::unavailable(&format!(
+                "this node cannot check tokens of single sign-on; retry, or use an API key: {why}"
+            )),
             Refusal::Closed => Self::new(
                 StatusCode::FORBIDDEN,
                 "the API needs a token unless it listens on loopback: start the node with --api-token-file or MAGPIE_API_TOKEN",

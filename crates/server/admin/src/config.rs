@@ -22,6 +22,8 @@ pub struct Config {
     pub tokens: Tokens,
     /// Resource limits.
     pub limits: Limits,
+    /// The provider of single sign-on, if any.
+    pub sso: magpie_auth::SsoConfig,
     /// This node's values of the settings that must be equal on all nodes, by key.
     pub shared_settings: BTreeMap<String, String>,
 }

@@ -46,6 +46,7 @@ const FILES: &[(&str, &str)] = &files![
     "json.js",
     "keys.js",
     "login.js",
+    "sso.js",
     "nodes.js",
     "preview.js",
     "resources.js",

@@ -19,6 +19,7 @@ use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use magpie_audit::Audit;
+use magpie_auth::Sso;
 use magpie_broker::Node;
 use magpie_cluster::Cluster;
 use magpie_dial::{TcpListener, TcpStream};
@@ -88,11 +89,12 @@ impl Server {
             config.memory.clone(),
             config.shared_settings.clone(),
         ));
+        let sso = Sso::new(&config.sso).map(Arc::new);
         let stop = CancellationToken::new();
         let connections = Connections::new(config.limits.max_connections);
         for ((socket, address), https) in once((plain, None)).chain(secure.map(|it| (it, https))) {
             let listener = Listener {
-                router: router(Arc::clone(&state), &config, address),
+                router: router(Arc::clone(&state), &config, sso.clone(), address),
                 https,
                 trusted_proxies: config.limits.trusted_proxies.as_slice().into(),
                 header_timeout: config.limits.header_timeout,
@@ -195,10 +197,16 @@ impl Drop for Server {
 }
 
 /// Everything that the listener at `address` serves.
-fn router(state: SharedState, config: &Config, address: SocketAddr) -> Router {
+fn router(
+    state: SharedState,
+    config: &Config,
+    sso: Option<Arc<Sso>>,
+    address: SocketAddr,
+) -> Router {
     let access = Access {
         state: Arc::clone(&state),
         tokens: config.tokens.clone(),
+        sso,
         is_loopback: address.ip().is_loopback(),
     };
     let open = Router::new()
@@ -208,6 +216,10 @@ fn router(state: SharedState, config: &Config, address: SocketAddr) -> Router {
         .route("/stoppablez", get(health::stoppablez))
         .route("/metrics", get(health::metrics))
         // The same for everybody, and without a word about this cluster: the page has to be there before it can ask for the token.
+        .route(
+            "/dashboard/sso",
+            get(access::sso::describe).with_state(access.clone()),
+        )
         .route("/dashboard/{file}", get(dashboard::file));
     let guarded = Router::new()
         .route("/", get(async || dashboard::page()))
@@ -229,7 +241,8 @@ fn router(state: SharedState, config: &Config, address: SocketAddr) -> Router {
         })
         .layer(from_fn_with_state(Arc::clone(&state), memory::admit))
         .layer(from_fn(connections::protect))
-        .layer(from_fn_with_state(access, access::guard));
+        .layer(from_fn_with_state(access.clone(), access::guard))
+        .layer(from_fn_with_state(access, access::sso::allow_provider));
     let request_timeout = config.limits.request_timeout;
     open.merge(guarded)
         .with_state(state)

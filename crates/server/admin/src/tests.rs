@@ -23,6 +23,7 @@ async fn with_limits(listen: &str, token: Option<&str>, limits: Limits) -> Serve
         listen: listen.parse().unwrap(),
         tokens: Tokens::new(token),
         limits,
+        sso: magpie_auth::SsoConfig::default(),
         shared_settings: [].into(),
     };
     Server::bind(config, None, Metrics::unused(), Audit::without_file("n1"))
@@ -150,6 +151,7 @@ async fn who_has_no_token_is_in_the_audit_log_once_and_no_token_is() {
         listen: "127.0.0.1:0".parse().unwrap(),
         tokens: Tokens::new(["secret"]),
         limits: Limits::default(),
+        sso: magpie_auth::SsoConfig::default(),
         shared_settings: [].into(),
     };
     let server = Server::bind(config, None, Metrics::unused(), audit.clone())

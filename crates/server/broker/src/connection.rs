@@ -12,6 +12,7 @@
 mod attach;
 mod auth;
 mod buffer_pool;
+mod caught_up;
 mod chats;
 mod check;
 mod close;
@@ -30,6 +31,7 @@ mod pause;
 mod publishing;
 mod read_buffer;
 mod reading;
+mod receipts;
 mod replay;
 pub(crate) mod requester;
 mod share_pause;
@@ -71,12 +73,14 @@ use crate::sessions::persistent::PersistentSession;
 use crate::subscribe::Subscribing;
 use crate::task;
 use auth::AuthExchange;
+use caught_up::CaughtUp;
 use history::HistoryRequests;
 use memory::{Intake, WithShare};
 use opening::Opening;
 use pacing::AckWindow;
 use pause::Pause;
 pub(crate) use pause::wake_paused;
+use receipts::Receipts;
 pub(crate) use shared::Shared;
 use subscription_change::BackendChanges;
 use timer::Timer;
@@ -178,6 +182,8 @@ struct Driver {
     waiters: Option<Box<Waiters>>,
     /// Present from a request to `$history/` until the connection is idle.
     history: Option<Box<HistoryRequests>>,
+    /// Present while any confirmation is pending.
+    confirmations: Option<Box<Confirmations>>,
     /// The Keep Alive of the CONNECT.
     keep_alive_s: u16,
     received: Tally,
@@ -199,6 +205,13 @@ struct Waiters {
     changes: BackendChanges,
     /// The session's progress at attach, kept for the next connection if this one was refused before it could use the session.
     unused: Option<Box<SessionProgress>>,
+}
+
+/// The confirmations of deliveries that publishers and the client have asked for.
+#[derive(Default)]
+struct Confirmations {
+    receipts: Receipts,
+    caught_up: CaughtUp,
 }
 
 /// How the connection ended.
@@ -261,6 +274,7 @@ impl Driver {
             unanswered: 0,
             waiters: None,
             history: None,
+            confirmations: None,
             keep_alive_s: 0,
             received: Tally::default(),
             timer: Timer::new(),
@@ -289,6 +303,7 @@ impl Driver {
                 self.start_reads(pressure);
                 has_progress |= self.history.is_some() && self.poll_history(cx);
             }
+            has_progress |= self.confirmations.is_some() && self.poll_confirmations(cx, now);
             self.end_burst();
             has_progress |= self.poll_submitting(cx);
             has_progress |= self.end_for_rate(now);
@@ -315,6 +330,14 @@ impl Driver {
         memory::report(self, pressure);
         cx.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    #[cold]
+    fn poll_confirmations(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
+        let has_progress = self.poll_receipts(cx, now) | self.send_caught_up();
+        self.confirmations
+            .take_if(|it| it.receipts.is_empty() && it.caught_up.is_empty());
+        has_progress
     }
 
     /// Wakes the client's newer connections if all received packets are processed. Call it only when the task is idle. A closing connection wakes

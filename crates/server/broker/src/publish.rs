@@ -18,6 +18,7 @@ pub(crate) mod check;
 mod http_api;
 mod packet_ids;
 mod qos0;
+mod receipts;
 pub(crate) mod refusal;
 mod retained;
 pub(crate) mod scheduled;
@@ -453,6 +454,7 @@ impl Publisher {
             is_exempt: outgoing.is_exempt,
             extensions: Extensions {
                 retained_stamp,
+                wants_receipts: outgoing.message.wants_receipts().then_some(true),
                 ..Extensions::NONE
             },
             condition: match outgoing.purpose {

@@ -10,8 +10,8 @@ use anyhow::Context;
 use clap::{ArgAction, Args};
 use magpie_client::{Acknowledge, Client, Error, reason_in_words};
 use magpie_codec::{
-    PacketId, QoS, ReasonCode, RetainHandling, SubAck, Subscribe, SubscriptionOptions, TopicFilter,
-    Unsubscribe,
+    PacketId, QoS, ReasonCode, RetainHandling, SubAck, Subscribe, SubscriptionOptions, Text,
+    TopicFilter, Unsubscribe,
 };
 use magpie_task::Backoff;
 use magpie_terminal::Interrupt;
@@ -88,8 +88,8 @@ impl SubArgs {
         };
         let properties = Properties::parse(&self.connect.properties)?;
         let has_topics = !(self.filters.is_empty() && self.unsubscribe.is_empty());
-        // Only MQTT 5 reports that the server refused to clear a message.
-        let default_version = if self.remove_retained {
+        // Only MQTT 5 reports that the server refused to clear a message, or has sent all retained ones.
+        let default_version = if self.remove_retained || self.selection.retained_only {
             DefaultVersion::V5WithFallback
         } else {
             DefaultVersion::V3_1_1
@@ -113,6 +113,14 @@ impl SubArgs {
             anyhow::bail!("no topic: add one with -t, or after the host in the URL");
         }
         subscriber.connector.options.acknowledge = Acknowledge::ByHand;
+        if self.selection.retained_only {
+            let connect = &mut subscriber.connector.options.properties;
+            let request = (
+                Text::from_static("magpie-want"),
+                Text::from_static("caught-up"),
+            );
+            connect.user_properties.push(request);
+        }
         let mut was_connected = false;
         let exit_code = loop {
             let ended = tokio::select! {

@@ -280,6 +280,18 @@ impl Generator {
         }
     }
 
+    /// Plans without faults stay so, because the check kills nodes.
+    pub(super) fn maybe_add_receipts(&mut self) {
+        let plan = &mut self.plan;
+        let disturbs = |it: &(u64, Step)| matches!(it.1, Step::Fault(Fault::Kill(_), _));
+        let is_limited = plan.settings.contains_key(QUEUE_LIMIT);
+        if !is_limited && plan.seed % 4 == 3 && plan.steps.iter().any(disturbs) {
+            let downtime_ms = plan.seed % 3 * 4000;
+            plan.steps
+                .insert(0, (0, Step::Fault(Fault::Receipts, downtime_ms)));
+        }
+    }
+
     /// Adds changes of settings at the times of other steps.
     pub(super) fn maybe_change_settings(&mut self) {
         if self.plan.steps.is_empty() || self.one_in(2) {

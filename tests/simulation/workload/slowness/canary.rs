@@ -22,6 +22,7 @@ use crate::workload::wire::{Socket, Wire, reports_loss};
 
 /// The user that has all permissions.
 pub(crate) const SUPERUSER: &str = "service";
+pub(crate) const CAUGHT_UP: &str = "$caught-up";
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 pub(crate) struct Canary {
@@ -53,17 +54,29 @@ fn membership(method: &'static str, user: &str, topic: &str) -> Request {
     )
 }
 
-/// The payloads of the retained messages that a new subscriber receives, by topic.
+/// The payloads of the retained messages that a new subscriber receives until it has caught up, by topic.
 pub(crate) async fn retained_values(
     node: usize,
     filter: &str,
 ) -> anyhow::Result<BTreeMap<String, String>> {
-    const QUIET: Duration = Duration::from_secs(3);
     let mut reader = Canary::connect(node, "latecomer", SUPERUSER).await?;
-    reader.subscribe(filter).await?;
+    let mut subscribe = reader.subscription(filter, QoS::AtLeastOnce);
+    let notice = CAUGHT_UP.try_into().expect("a filter");
+    subscribe
+        .filters
+        .push((notice, SubscriptionOptions::default()));
+    reader.send(Packet::Subscribe(subscribe)).await?;
+    reader.expect_grant().await?;
     let mut values = BTreeMap::new();
-    while let Some(Packet::Publish(message)) = reader.receive(Instant::now() + QUIET).await? {
+    loop {
+        let packet = reader.receive(Instant::now() + ANSWER_WITHIN).await?;
+        let Some(Packet::Publish(message)) = packet else {
+            bail!("the retained messages of {filter} end with {packet:?}");
+        };
         let topic = message.topic.as_ref().map_or("", |it| it.as_str());
+        if topic == CAUGHT_UP {
+            break;
+        }
         let payload = str::from_utf8(&message.payload)?;
         values.insert(topic.to_owned(), payload.to_owned());
     }
@@ -164,19 +177,38 @@ impl Canary {
         property: Option<(&'static str, &'static str)>,
     ) -> anyhow::Result<()> {
         let property = property.map(|it| (Text::from_static(it.0), Text::from_static(it.1)));
+        let mut subscribe = self.subscription(filter, QoS::AtLeastOnce);
+        subscribe.user_properties.extend(property);
+        // With No Local, `$queue/` would join no share group.
+        subscribe.filters[0].1.no_local = !filter.starts_with("$queue/");
+        self.send(Packet::Subscribe(subscribe)).await?;
+        self.expect_grant().await
+    }
+
+    pub(crate) async fn subscribe_at(&mut self, filter: &str, qos: QoS) -> anyhow::Result<()> {
+        self.send_subscribe(filter, qos).await?;
+        self.expect_grant().await
+    }
+
+    pub(crate) async fn send_subscribe(&mut self, filter: &str, qos: QoS) -> anyhow::Result<()> {
+        let subscribe = self.subscription(filter, qos);
+        self.send(Packet::Subscribe(subscribe)).await
+    }
+
+    fn subscription(&mut self, filter: &str, qos: QoS) -> Subscribe {
         let options = SubscriptionOptions {
-            qos: QoS::AtLeastOnce,
-            // With No Local, `$queue/` would join no share group.
-            no_local: !filter.starts_with("$queue/"),
+            qos,
             ..SubscriptionOptions::default()
         };
-        let subscribe = Subscribe {
+        Subscribe {
             packet_id: self.next_id(),
             subscription_id: None,
-            user_properties: Vec::from_iter(property),
+            user_properties: Vec::new(),
             filters: vec![(filter.try_into().expect("a filter"), options)],
-        };
-        self.send(Packet::Subscribe(subscribe)).await?;
+        }
+    }
+
+    async fn expect_grant(&mut self) -> anyhow::Result<()> {
         let is_granted = |it: &_| matches!(it, Packet::SubAck(it) if !it.reasons[0].is_error());
         self.expect("SUBACK", is_granted).await
     }
@@ -293,12 +325,8 @@ impl Canary {
 
     /// Returns the next packet, or `None` at the deadline. It acknowledges messages.
     pub(crate) async fn receive(&mut self, deadline: Instant) -> anyhow::Result<Option<Packet>> {
-        let Ok(packet) = timeout_at(deadline, self.wire.receive()).await else {
-            return Ok(None);
-        };
-        let packet = packet.with_context(|| self.name.clone())?;
-        tell(&self.name, format_args!("receives {packet:?}"));
-        if let Packet::Publish(message) = &packet
+        let packet = self.receive_only(deadline).await?;
+        if let Some(Packet::Publish(message)) = &packet
             && let Some(id) = message.packet_id
         {
             // The caller must see the message even if the connection has just been closed.
@@ -306,6 +334,19 @@ impl Canary {
                 .send(Packet::PubAck(Ack::new(id, ReasonCode::Success)))
                 .await;
         }
+        Ok(packet)
+    }
+
+    /// As [`receive`](Self::receive), without an acknowledgement.
+    pub(crate) async fn receive_only(
+        &mut self,
+        deadline: Instant,
+    ) -> anyhow::Result<Option<Packet>> {
+        let Ok(packet) = timeout_at(deadline, self.wire.receive()).await else {
+            return Ok(None);
+        };
+        let packet = packet.with_context(|| self.name.clone())?;
+        tell(&self.name, format_args!("receives {packet:?}"));
         Ok(Some(packet))
     }
 

@@ -28,6 +28,24 @@ pub(super) struct Options {
     /// HTTP: the Content-Type of requests; use json for a receiver that parses only application/json; by default cloudevents
     #[arg(long, value_name = "TYPE", value_parser = ["cloudevents", "json"])]
     content_type: Option<String>,
+    /// Send only the messages for which this expression holds, such as `json.temperature > 30`
+    #[arg(long = "where", value_name = "EXPRESSION")]
+    condition: Option<String>,
+    /// HTTP: render each message as one line with this Jinja template, in place of a CloudEvent
+    #[arg(long, value_name = "TEMPLATE")]
+    body: Option<String>,
+    /// The syntax of those lines, for which values are escaped; by default json
+    #[arg(long, value_name = "FORMAT", value_parser = ["json", "influx", "text"])]
+    body_format: Option<String>,
+    /// Also render deletes and the notices of erasures; =false ends that
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    body_deletes: Option<bool>,
+    /// Show the result of --where and --body for this payload, and change nothing if they fail on it
+    #[arg(long, value_name = "PAYLOAD")]
+    sample: Option<String>,
+    /// The topic of the sample; by default one that matches the first filter
+    #[arg(long, value_name = "TOPIC")]
+    sample_topic: Option<String>,
     /// The most messages in one request; without it, an HTTP request holds one event instead of an array
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     batch: Option<u32>,
@@ -101,6 +119,8 @@ pub(super) enum Setting {
     ClientCert,
     TopicPrefix,
     Login,
+    Where,
+    Body,
 }
 
 impl Options {
@@ -113,6 +133,12 @@ impl Options {
             url: url.or_else(|| self.url.clone()),
             secrets: secrets.map(|text| lines(&text).map(|(_, line)| line.to_owned()).collect()),
             headers: read(&self.header_file, read_headers)?,
+            condition: self.condition.clone(),
+            body: self.body.clone(),
+            body_format: serde_json::from_value(self.body_format.clone().into())?,
+            body_deletes: self.body_deletes,
+            sample: self.sample.clone(),
+            sample_topic: self.sample_topic.clone(),
             batch: self.batch,
             rate: self.rate,
             pause_senders: self.pause_senders,
@@ -150,6 +176,8 @@ impl Options {
                 Setting::ClientCert => clear("client_certificate", &mut body.client_certificate),
                 Setting::TopicPrefix => clear("topic_prefix", &mut body.topic_prefix),
                 Setting::Login => clear("username", &mut body.username),
+                Setting::Where => clear("where", &mut body.condition),
+                Setting::Body => clear("body", &mut body.body),
             }?;
         }
         body.probe = Some(!self.no_probe);

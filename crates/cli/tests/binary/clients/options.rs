@@ -46,7 +46,10 @@ fn retained_messages_are_chosen_and_cleared() {
     let mut cleared: Vec<_> = cleared.lines().collect();
     cleared.sort_unstable();
     assert_eq!(cleared, ["state/a1", "state/b1"]);
-    let mut subscriber = node.background("sub -t state/# -v --retained-only");
+    let kept = node.prints("sub -t state/# -t none -v --retained-only");
+    assert_eq!(kept, "state/kept kept\n");
+    assert_eq!(node.prints("sub -t none --retained-only"), "");
+    let mut subscriber = node.background("sub -t state/# -v --retained-only -V 311");
     subscriber.wait_for("state/kept kept");
     node.prints("pub -q 1 -t state/kept -m live");
     assert_eq!(subscriber.end(), Some(0));

@@ -15,12 +15,14 @@ const LOG: &str = "magpie_cluster::sinks::budget";
 
 const ROUND_EVERY: Duration = Duration::from_secs(1);
 
-const GAUGES: [&Metric<Gauge, 1>; 7] = [
+const GAUGES: [&Metric<Gauge, 1>; 9] = [
     &magpie_metrics::SINK_LAG_MESSAGES,
     &magpie_metrics::SINK_LAG_SECONDS,
     &magpie_metrics::SINK_BACKLOG_BYTES,
     &magpie_metrics::SINK_BUDGET_BYTES,
     &magpie_metrics::SINK_MISSED_MESSAGES,
+    &magpie_metrics::SINK_FILTERED_MESSAGES,
+    &magpie_metrics::SINK_EXPIRED_MESSAGES,
     &magpie_metrics::SINK_PAUSED,
     &magpie_metrics::SINK_SUSPENDED,
 ];
@@ -40,7 +42,7 @@ pub(super) async fn watch(handle: &Sinks) {
         };
         for name in previous.iter().map(|it| &it.sink.name) {
             if sinks.iter().all(|it| it.sink.name != *name) {
-                set_gauges(name, [0; 7]);
+                set_gauges(name, [0; 9]);
             }
         }
         for status in &sinks {
@@ -79,19 +81,21 @@ fn has_grown(now: &SinkStatus, before: Option<&SinkStatus>) -> bool {
 }
 
 /// The values of [`GAUGES`].
-fn gauges_of(status: &SinkStatus) -> [u64; 7] {
+fn gauges_of(status: &SinkStatus) -> [u64; 9] {
     [
         status.lag_messages,
         status.lag_ms / 1000,
         status.backlog_bytes,
         status.sink.bytes_max,
         status.missed,
+        status.omissions.filtered,
+        status.omissions.expired,
         (status.sink.pause.is_some() || status.is_refused).into(),
         status.sink.is_suspended.into(),
     ]
 }
 
-fn set_gauges(sink: &str, values: [u64; 7]) {
+fn set_gauges(sink: &str, values: [u64; 9]) {
     for (gauge, value) in GAUGES.into_iter().zip(values) {
         gauge.with(sink.to_owned()).set(value as f64);
     }

@@ -105,6 +105,7 @@ mod tests {
                 retain: false,
                 client_id: None,
                 message: Arc::new(message),
+                line: None,
             };
             of(&all[0], &all, &event, "rejected", usize::MAX, 0)
         };

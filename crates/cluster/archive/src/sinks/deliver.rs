@@ -12,9 +12,9 @@ use magpie_partitions::replica_task::{Partition, propose};
 use magpie_sink::{Event, Failure, FailureKind, Link, Outcome};
 use magpie_state::control::ControlCommand;
 use magpie_state::partition::{
-    PartitionCommand, PartitionState, SinkCommand, SinkCursor, SinkStep,
+    PartitionCommand, PartitionState, SinkCommand, SinkCursor, SinkOmissions, SinkStep,
 };
-use magpie_state::{PartitionId, Position, SinkChange};
+use magpie_state::{PartitionId, Position, SinkChange, Version};
 use magpie_task::Backoff;
 use tokio::time::Instant;
 
@@ -53,7 +53,11 @@ pub(super) struct Delivery<'a> {
     window_end: u64,
     /// The number of messages accepted between the two cursors.
     delivered: u64,
-    /// Whether any message lies between them.
+    /// The messages between them that were left out.
+    omitted: SinkOmissions,
+    /// Those that the cursor has passed in the present page.
+    omitted_in_page: SinkOmissions,
+    /// Whether any message lies between the two cursors.
     has_passed_messages: bool,
     committed_at: Instant,
     batch: BatchLimit,
@@ -93,6 +97,8 @@ impl<'a> Delivery<'a> {
             cursor,
             window_end: 0,
             delivered: 0,
+            omitted: SinkOmissions::default(),
+            omitted_in_page: SinkOmissions::default(),
             has_passed_messages: false,
             committed_at: Instant::now(),
             batch: BatchLimit::NONE,
@@ -156,13 +162,14 @@ impl<'a> Delivery<'a> {
             Ok(page) => page,
             Err(error) => return Some(Next::Retry(format!("cannot read the backlog: {error}"))),
         };
-        self.window_end = page.window_end();
+        (self.window_end, self.omitted_in_page) = (page.window_end(), SinkOmissions::default());
         let (read_at, mut done) = (Instant::now(), 0);
         while done < page.len() {
             if outlet.is_closed() || (done > 0 && read_at.elapsed() > PAGE_LIFETIME) {
                 return Some(Next::Continue);
             }
-            let count = self.batch.get().min(batch_max).min(page.len() - done);
+            let sendable = (page.sendable() - done).max(1);
+            let count = self.batch.get().min(batch_max).min(sendable);
             let Some(events) = page.events(&self.archive, done..done + count) else {
                 return Some(Next::Continue);
             };
@@ -174,10 +181,20 @@ impl<'a> Delivery<'a> {
             {
                 self.unblock();
             }
+            if let Some(reason) = page.failure_of(done) {
+                // It may have been erased since it was read.
+                if self.forgotten_erasure() > forgotten {
+                    return Some(Next::Continue);
+                }
+                // The receiver has no part in this, so it counts towards no pause.
+                self.reject(&events[0], reason.to_owned(), &page, done)
+                    .await?;
+                done += 1;
+                continue;
+            }
             if let Some(blocked) = self.blocked.clone().filter(|it| it.skip.is_cancelled()) {
                 let reason = format!("an operator skipped it: {}", blocked.error);
-                self.reject(&events[0], reason, page.cursor_after(done))
-                    .await?;
+                self.reject(&events[0], reason, &page, done).await?;
                 blocked.skipped.cancel();
                 done += 1;
                 continue;
@@ -201,7 +218,7 @@ impl<'a> Delivery<'a> {
             };
             if accepted > 0 {
                 done += accepted;
-                self.accept(accepted as u64, page.cursor_after(done - 1));
+                self.accept(accepted as u64, &page, done - 1);
             }
             let Some(Failure {
                 kind,
@@ -247,8 +264,7 @@ impl<'a> Delivery<'a> {
                         );
                         return Some(Next::Pause(reason));
                     }
-                    self.reject(&events[accepted], reason, page.cursor_after(done))
-                        .await?;
+                    self.reject(&events[accepted], reason, &page, done).await?;
                     done += 1;
                 }
             }
@@ -256,7 +272,7 @@ impl<'a> Delivery<'a> {
         link.forget();
         // The backlog keeps a window's messages until a cursor behind it is committed.
         self.has_passed_messages |= page.has_skipped || self.committed.window.is_some();
-        self.cursor = page.end;
+        self.pass(page.end, page.omitted);
         Some(match self.cursor.done >= upto {
             false => Next::Continue,
             true if done > 0 && batch_max > 1 => Next::Wait(BATCH_PAUSE),
@@ -275,7 +291,12 @@ impl<'a> Delivery<'a> {
             later.push(page);
         }
         let rest = std::iter::once((page, done + 1)).chain(later.iter().map(|it| (it, 0)));
-        let rest = rest.map_while(|(page, from)| page.events(&self.archive, from..page.len()));
+        // A message that has failed is not sent, so no later one may be.
+        let mut is_whole = true;
+        let rest = rest.map_while(|(page, from)| {
+            std::mem::replace(&mut is_whole, page.sendable() == page.len()).then_some(())?;
+            page.events(&self.archive, from..page.sendable())
+        });
         std::iter::once(next)
             .chain(rest.flatten())
             .cloned()
@@ -308,8 +329,24 @@ impl<'a> Delivery<'a> {
         self.archive.group.with_state(progress).forgotten
     }
 
-    fn accept(&mut self, count: u64, cursor: SinkCursor) {
-        (self.cursor, self.has_passed_messages) = (cursor, true);
+    /// Moves the cursor within the present page, which has left out `omitted` up to there.
+    fn pass(&mut self, cursor: SinkCursor, omitted: SinkOmissions) {
+        let known = std::mem::replace(&mut self.omitted_in_page, omitted);
+        self.omitted += SinkOmissions {
+            filtered: omitted.filtered - known.filtered,
+            expired: omitted.expired - known.expired,
+        };
+        self.cursor = cursor;
+    }
+
+    fn pass_event(&mut self, page: &Page, event: usize) {
+        self.pass(page.cursor_after(event), page.omitted_before(event));
+        self.has_passed_messages = true;
+    }
+
+    /// Passes the page's events up to `last`.
+    fn accept(&mut self, count: u64, page: &Page, last: usize) {
+        self.pass_event(page, last);
         self.delivered += count;
         self.batch.advance();
         *self.outlet.rejections.lock() = Rejections::default();
@@ -317,7 +354,13 @@ impl<'a> Delivery<'a> {
     }
 
     /// Commits the dead letter before any later message is sent. Otherwise the next leader could deliver this one out of order.
-    async fn reject(&mut self, event: &Event, reason: String, cursor: SinkCursor) -> Option<()> {
+    async fn reject(
+        &mut self,
+        event: &Event,
+        reason: String,
+        page: &Page,
+        at: usize,
+    ) -> Option<()> {
         let group = &self.archive.group;
         while !group.with_state(PartitionState::can_emit_events) {
             Backoff::Background.pause().await;
@@ -332,7 +375,7 @@ impl<'a> Delivery<'a> {
             group.command_bytes_max() / 2,
             self.outlet.clock.later_ms(),
         );
-        (self.cursor, self.has_passed_messages) = (cursor, true);
+        self.pass_event(page, at);
         self.commit(1, letter.map(Arc::new)).await?;
         self.count(&magpie_metrics::SINK_DEAD_LETTERS_TOTAL, 1);
         self.batch.advance();
@@ -438,11 +481,13 @@ impl<'a> Delivery<'a> {
             rejected,
             dead_letter,
         };
-        propose(
-            group,
-            &PartitionCommand::Sinks(Box::new(SinkCommand::Step(step))),
-        )
-        .await?;
+        let omitted = std::mem::take(&mut self.omitted);
+        let can_count = self.sinks.control.allows(Version::SINK_TEMPLATES);
+        let command = match can_count && omitted != SinkOmissions::default() {
+            true => SinkCommand::StepOver(step, omitted),
+            false => SinkCommand::Step(step),
+        };
+        propose(group, &PartitionCommand::Sinks(Box::new(command))).await?;
         group.with_state(|state| (state.sink(id)?.cursor == self.cursor).then_some(()))?;
         self.count(&magpie_metrics::SINK_DELIVERED_TOTAL, self.delivered);
         (self.committed, self.committed_at) = (self.cursor.clone(), Instant::now());

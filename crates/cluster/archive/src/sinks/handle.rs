@@ -9,7 +9,7 @@ use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_partitions::query::RetryPause;
 use magpie_partitions::{Error, Partitions};
 use magpie_sink::{Destination, Origin};
-use magpie_state::control::{ControlCommand, ControlState};
+use magpie_state::control::{ControlCommand, ControlState, Requirement};
 use magpie_state::{
     ClusterId, PartitionId, SINK_BYTES_DEFAULT, SINK_BYTES_MIN, SINK_FILTERS_MAX, Sink, SinkChange,
     SinkDestination, SinkStart,
@@ -168,7 +168,13 @@ impl Sinks {
     /// See [`SinkError`].
     pub fn check_destination(&self, destination: &Destination) -> Result<(), SinkError> {
         let checked = destination.validate();
-        checked.map_err(|error| invalid(error.field, error.to_string()))
+        checked.map_err(|error| invalid(error.field, error.to_string()))?;
+        let needed = Requirement::SINK_TEMPLATES;
+        let is_shaped = destination.condition.is_some() || destination.body.is_some();
+        if is_shaped && !self.control.allows(needed.version) {
+            return Err(Error::TooNew(needed).into());
+        }
+        Ok(())
     }
 
     /// Checks a sink as [`add`](Self::add) does, without any request.

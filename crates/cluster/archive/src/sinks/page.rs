@@ -6,8 +6,8 @@ use std::sync::Arc;
 use magpie_codec::{ClusterMark, MessageId, TopicName};
 use magpie_failpoint::Size;
 use magpie_history::{Entry, Error, Selection, Span, Topics, View, scan};
-use magpie_sink::{BATCH_BYTES, Event};
-use magpie_state::partition::{PartitionState, SinkCursor, SinkWindow};
+use magpie_sink::{BATCH_BYTES, Event, Shaped};
+use magpie_state::partition::{PartitionState, SinkCursor, SinkOmissions, SinkWindow};
 use magpie_state::{HistoryRule, PartitionId, Position, SinkStart};
 
 use super::dead_letter;
@@ -19,6 +19,8 @@ use crate::replica::{Archive, archived_of};
 const PAGE_MESSAGES: Size<usize> = Size::new(2000, "sink page", 2);
 /// A page ends after this many entries, even if it has skipped them all.
 const VISITS_MAX: Size<u32> = Size::new(200_000, "sink page", 5);
+/// It also ends when its condition has examined this much.
+const EVALUATED_BYTES_MAX: usize = 8 * BATCH_BYTES;
 
 /// Consecutive messages of one window.
 pub(super) struct Page {
@@ -27,8 +29,12 @@ pub(super) struct Page {
     pub(super) end: SinkCursor,
     /// Whether the cursor must be committed even without events, because the page has left out messages or was a part of history.
     pub(super) has_skipped: bool,
-    /// One for each event.
-    positions: Vec<Position>,
+    /// The messages that it has left out.
+    pub(super) omitted: SinkOmissions,
+    /// Why the condition or the template has failed on the last event, which is then not sent.
+    failure: Option<String>,
+    /// For each event, its position and the messages that were left out before it.
+    positions: Vec<(Position, SinkOmissions)>,
     /// The log index before the window, and its last one.
     window: (u64, u64),
 }
@@ -50,8 +56,23 @@ impl Page {
     pub(super) fn cursor_after(&self, event: usize) -> SinkCursor {
         self.cursor_at(
             self.events[event].message.topic.clone(),
-            self.positions[event],
+            self.positions[event].0,
         )
+    }
+
+    /// The messages that it has left out before one of the events.
+    pub(super) fn omitted_before(&self, event: usize) -> SinkOmissions {
+        self.positions[event].1
+    }
+
+    /// The number of events that can be sent.
+    pub(super) const fn sendable(&self) -> usize {
+        self.events.len() - self.failure.is_some() as usize
+    }
+
+    /// Why an event cannot be sent.
+    pub(super) fn failure_of(&self, event: usize) -> Option<&str> {
+        self.failure.as_deref().filter(|_| event == self.sendable())
     }
 
     pub(super) const fn len(&self) -> usize {
@@ -68,10 +89,17 @@ impl Page {
         let erasures = archive.group.with_state(|state| state.erasures().clone());
         let is_erased = |at: usize| {
             let message = &*self.events[at].message;
-            let reason = erasures.reason_of_message(message, self.positions[at]);
+            let reason = erasures.reason_of_message(message, self.positions[at].0);
             reason.is_some_and(|it| it.remains(message).as_ref() != Some(message))
         };
         (erasures.is_empty() || !range.clone().any(is_erased)).then(|| &self.events[range])
+    }
+
+    /// The cursor behind an entry of the files.
+    fn cursor_behind(&self, topic: &[u8], position: u64) -> Result<SinkCursor, Error> {
+        let topic = std::str::from_utf8(topic).ok();
+        let topic = topic.and_then(|it| TopicName::try_from(it).ok());
+        Ok(self.cursor_at(topic.ok_or(Error::Malformed)?, Position(position)))
     }
 
     const fn cursor_at(&self, topic: TopicName, position: Position) -> SinkCursor {
@@ -107,7 +135,7 @@ impl PageReader {
             None if self.window_end > cursor.done => self.window_end,
             None => window_end(&view, cursor.done),
         };
-        self.scan(&[view], upto, Selection::of(Span::ALL), |_| true)
+        self.scan(&[view], upto, Selection::of(Span::ALL), None)
     }
 
     /// All of history is one window, because merged runs may be large, and a part of one costs as much to read as the whole.
@@ -130,18 +158,19 @@ impl PageReader {
             from_ms,
             ..Selection::of(Span::ALL)
         };
-        let mut page = self.scan(&views, start, selection, is_wanted)?;
+        let mut page = self.scan(&views, start, selection, Some(&is_wanted))?;
         page.has_skipped = true;
         Ok(page)
     }
 
-    /// Reads the window that ends at the log index `upto`.
+    /// Reads the window that ends at the log index `upto`. History has `is_wanted`, because it also
+    /// has other messages; those that have expired there were never in the sink's backlog.
     fn scan(
         &self,
         views: &[View],
         upto: u64,
         selection: Selection<'_>,
-        is_wanted: impl Fn(&Entry<'_>) -> bool,
+        is_wanted: Option<&dyn Fn(&Entry<'_>) -> bool>,
     ) -> Result<Page, Error> {
         let SinkCursor { done, window } = &self.cursor;
         let selection = Selection {
@@ -158,35 +187,66 @@ impl PageReader {
             events: Vec::new(),
             end: SinkCursor::after(upto),
             has_skipped: false,
+            omitted: SinkOmissions::default(),
+            failure: None,
             positions: Vec::new(),
             window: (*done, upto),
         };
         let events_max = PAGE_MESSAGES.get().next_multiple_of(self.batch_max);
         let now = self.outlet.clock.later();
-        let (mut bytes, mut visits) = (0, 0);
+        let shape = self
+            .outlet
+            .sender
+            .as_ref()
+            .map_err(|_| Error::Closed)?
+            .shape();
+        let (mut bytes, mut evaluated, mut visits) = (0, 0, 0);
+        let (mut last_topic, mut last_position) = (Vec::new(), 0);
         let end = scan(views, selection, |found| {
-            let entry = found.entry().filter(&is_wanted);
-            let due = entry.filter(|it| !now.has_passed(archived_of(it).expires_ms()));
-            match due.map(|entry| self.event_of(&entry)) {
-                Some(Err(error)) => return ControlFlow::Break(Err(error)),
-                Some(Ok(event)) if !dead_letter::is_from(&self.outlet.sink, &event.message) => {
-                    bytes += event.message.bytes();
-                    if bytes > BATCH_BYTES && !page.events.is_empty() {
-                        return ControlFlow::Break(Ok(page.cursor_after(page.events.len() - 1)));
+            let entry = found.entry();
+            let is_gone = entry.is_none_or(|it| now.has_passed(archived_of(&it).expires_ms()));
+            let due = entry.filter(|it| !is_gone && is_wanted.is_none_or(|f| f(it)));
+            let event = due.map(|it| self.event_of(&it)).transpose();
+            let Ok(mut event) = event else {
+                return ControlFlow::Break(Err(Error::Malformed));
+            };
+            event.take_if(|it| dead_letter::is_from(&self.outlet.sink, &it.message));
+            evaluated += event.as_ref().map_or(0, |it| it.message.bytes());
+            let shaped = event.map(|it| (shape.apply(&it), it));
+            page.has_skipped |= matches!(shaped, None | Some((Shaped::Filtered, _)));
+            match shaped {
+                None => page.omitted.expired += u64::from(is_gone && is_wanted.is_none()),
+                Some((Shaped::Filtered, _)) => page.omitted.filtered += 1,
+                Some((mut shaped, mut event)) => {
+                    if let Shaped::Sent(line) = &mut shaped {
+                        event.line = line.take();
+                    }
+                    bytes += event.message.bytes() + event.line.as_ref().map_or(0, String::len);
+                    // While the receiver is down, the cursor still passes the messages that expire,
+                    // and counts them before they leave the disk.
+                    let is_full = match page.events.is_empty() {
+                        true => page.omitted.expired > 0,
+                        false => bytes > BATCH_BYTES,
+                    };
+                    if is_full {
+                        return ControlFlow::Break(page.cursor_behind(&last_topic, last_position));
                     }
                     page.events.push(event);
-                    page.positions.push(Position(found.position));
+                    page.positions
+                        .push((Position(found.position), page.omitted));
+                    if let Shaped::Failed(why) = shaped {
+                        page.failure = Some(why);
+                    }
                 }
-                _ => page.has_skipped = true,
             }
             visits += 1;
-            if page.events.len() < events_max && visits < VISITS_MAX.get() {
+            found.topic.clone_into(&mut last_topic);
+            last_position = found.position;
+            let has_read_enough = visits >= VISITS_MAX.get() || evaluated > EVALUATED_BYTES_MAX;
+            if page.failure.is_none() && page.len() < events_max && !has_read_enough {
                 return ControlFlow::Continue(());
             }
-            let topic = std::str::from_utf8(found.topic).ok();
-            let topic = topic.and_then(|it| TopicName::try_from(it).ok());
-            let end = topic.map(|topic| page.cursor_at(topic, Position(found.position)));
-            ControlFlow::Break(end.ok_or(Error::Malformed))
+            ControlFlow::Break(page.cursor_behind(&last_topic, last_position))
         })?;
         if let Some(end) = end {
             page.end = end?;
@@ -211,6 +271,7 @@ impl PageReader {
             retain: decoded.retain,
             client_id: Some(decoded.publisher.0).filter(|it| !it.is_empty()),
             message: decoded.message,
+            line: None,
         })
     }
 }

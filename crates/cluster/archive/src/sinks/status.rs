@@ -10,7 +10,7 @@ use magpie_partitions::groups::Groups;
 use magpie_partitions::proto;
 use magpie_partitions::proto::partitions_client::PartitionsClient;
 use magpie_partitions::query::{count_call, unavailable};
-use magpie_state::partition::{SinkCursor, SinkProgress};
+use magpie_state::partition::{SinkCursor, SinkOmissions, SinkProgress};
 use magpie_state::{PartitionId, Position, Sink};
 use tonic::{Request, Status};
 
@@ -50,6 +50,8 @@ pub struct SinkStatus {
     pub dead_letters: u64,
     /// The number of messages that were not collected because it was suspended.
     pub missed: u64,
+    /// The messages in its backlog that it has not sent.
+    pub omissions: SinkOmissions,
     /// Whether a partition is retrying.
     pub is_failing: bool,
     /// Whether it retries because the receiver refuses the sink's address, login or permissions.
@@ -107,6 +109,10 @@ pub(crate) async fn collect(handle: &Sinks) -> Vec<SinkStatus> {
             delivered: sum(|it| it.delivered),
             dead_letters: sum(|it| it.dead_letters),
             missed: sum(|it| it.missed),
+            omissions: SinkOmissions {
+                filtered: sum(|it| it.filtered),
+                expired: sum(|it| it.expired),
+            },
             is_failing: parts.iter().any(|it| it.is_failing),
             is_refused: parts.iter().any(|it| it.is_refused),
             last_error: errors.max(),
@@ -185,6 +191,7 @@ fn report_on(archive: &Archive, sink: &SinkProgress) -> proto::SinkReport {
     };
     let measured = backlog.is_complete.then_some((state, backlog));
     note(archive, sink.id, |notes| notes.measured = measured);
+    let omissions = archive.group.with_state(|it| it.sink_omissions(sink.id));
     let (error_ms, error) = notes.last_error.unzip();
     proto::SinkReport {
         id: sink.id,
@@ -196,6 +203,8 @@ fn report_on(archive: &Archive, sink: &SinkProgress) -> proto::SinkReport {
         delivered: sink.delivered,
         dead_letters: sink.dead_letters,
         missed: sink.missed,
+        filtered: omissions.filtered,
+        expired: omissions.expired,
         is_failing: notes.is_failing,
         is_refused: notes.is_refused,
         blocking: notes.blocked.map(Into::into),

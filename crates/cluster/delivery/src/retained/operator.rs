@@ -28,44 +28,73 @@ impl Retained {
         limit: usize,
         keep: fn(&LogMessage) -> T,
     ) -> BoxFuture<'a, Result<(Vec<T>, bool), Error>> {
+        self.list_within(filter, after, limit, usize::MAX, keep)
+    }
+
+    /// As [`list`](Self::list), with at most `bytes_max` of messages unless the first one is larger.
+    ///
+    /// # Errors
+    /// As [`list`](Self::list).
+    pub fn list_within<'a, T: Send + 'a>(
+        &'a self,
+        filter: &'a TopicFilter,
+        after: Option<&'a TopicName>,
+        limit: usize,
+        bytes_max: usize,
+        keep: fn(&LogMessage) -> T,
+    ) -> BoxFuture<'a, Result<(Vec<T>, bool), Error>> {
         Box::pin(async move {
             let limit = limit.clamp(1, ROWS_MAX);
             let settled = self.settle(std::slice::from_ref(filter)).await;
+            let limits = (limit, bytes_max / settled.len().max(1));
             let asked = settled.into_iter().map(|(partition, index)| {
-                self.retained_of(partition, index, filter, after, limit, keep)
+                self.retained_of(partition, index, filter, after, limits, keep)
             });
-            let mut all = Vec::new();
-            let mut more = false;
+            let (mut all, mut ends) = (Vec::new(), Vec::new());
             for (items, has_more) in futures::future::try_join_all(asked).await? {
+                ends.extend(items.last().filter(|_| has_more).map(|it| it.0.clone()));
                 all.extend(items);
-                more |= has_more;
             }
             all.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-            more |= all.len() > limit;
-            let first = all.into_iter().take(limit);
-            Ok((first.map(|(_, it)| it).collect(), more))
+            // Behind this topic, a partition has messages that were not read.
+            let end = ends.into_iter().min();
+            let mut bytes = 0usize;
+            let fitting = all.iter().take(limit).take_while(|(topic, size, _)| {
+                let is_first = bytes == 0;
+                bytes = bytes.saturating_add(*size);
+                (is_first || bytes <= bytes_max) && end.as_ref().is_none_or(|end| topic <= end)
+            });
+            let count = fitting.count();
+            let has_more = end.is_some() || count < all.len();
+            Ok((
+                all.into_iter().take(count).map(|it| it.2).collect(),
+                has_more,
+            ))
         })
     }
 
+    /// Reads pages until they reach one of the limits. Each item has its topic and its size.
     async fn retained_of<T>(
         &self,
         partition: PartitionId,
         at_least: u64,
         filter: &TopicFilter,
         after: Option<&TopicName>,
-        limit: usize,
+        (limit, bytes_max): (usize, usize),
         keep: fn(&LogMessage) -> T,
-    ) -> Result<(Vec<(TopicName, T)>, bool), Error> {
-        let (mut items, mut after) = (Vec::new(), after.cloned());
+    ) -> Result<(Vec<(TopicName, usize, T)>, bool), Error> {
+        let (mut items, mut after, mut bytes) = (Vec::new(), after.cloned(), 0);
         let at_least = self.partitions.index_now(partition).await.max(at_least);
         loop {
             let page = self
                 .page(partition, filter, at_least, after.as_ref())
                 .await?;
-            let messages = page.items.iter().map(|it| &it.item);
-            items.extend(messages.map(|it| (it.message.topic.compact(), keep(it))));
+            for it in page.items.iter().map(|it| &it.item) {
+                bytes += it.message.bytes();
+                items.push((it.message.topic.compact(), it.message.bytes(), keep(it)));
+            }
             after = page.next;
-            if after.is_none() || items.len() >= limit {
+            if after.is_none() || items.len() >= limit || bytes > bytes_max {
                 return Ok((items, after.is_some()));
             }
         }

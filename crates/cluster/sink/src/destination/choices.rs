@@ -18,6 +18,19 @@ pub enum ContentType {
     Json,
 }
 
+/// The syntax of the lines that a template renders, which decides how values are escaped.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum BodyFormat {
+    /// One JSON value.
+    #[default]
+    Json,
+    /// InfluxDB's line protocol.
+    Influx,
+    /// Text for people.
+    Text,
+}
+
 /// The compression of Kafka's record batches.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

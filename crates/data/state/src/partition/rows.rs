@@ -87,6 +87,7 @@ impl PartitionState {
             .chain(history_quota.keys())
             .chain(sessions.outbox_space.key())
             .chain(sinks.key())
+            .chain(sinks.omissions_key())
             .chain(outbox.keys())
     }
 
@@ -137,6 +138,7 @@ impl PartitionState {
             Table::HISTORY => self.history.value(),
             Table::HISTORY_USERS => self.history_quota.value(key),
             Table::SINKS => self.sinks.value(),
+            Table::SINK_OMISSIONS => self.sinks.omissions_value(),
             Table::TRIMMED => self.kept.trimmed_value(),
         };
         value.map(RowValue::from)
@@ -201,6 +203,7 @@ impl PartitionState {
             Table::HISTORY => self.history.load(value),
             Table::HISTORY_USERS => self.history_quota.load(key, value),
             Table::SINKS => self.sinks.load(value),
+            Table::SINK_OMISSIONS => self.sinks.load_omissions(value),
             Table::TRIMMED => self.kept.load_trimmed(&value),
         }
     }

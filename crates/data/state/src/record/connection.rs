@@ -1,5 +1,6 @@
 //! The records from which a partition derives connection events.
 
+use bytes::Bytes;
 use magpie_codec::Text;
 
 use crate::wire::{layout, read_compact};
@@ -33,6 +34,18 @@ pub enum ConnectionRecord {
     /// Drops the unpublished events of a user whose messages are about to be erased. It goes to
     /// every partition.
     Forget(Text),
+    /// Publishes the receipts of messages that a connection's client has acknowledged. It is refused
+    /// once the connection has been detached, so none follows the erasure of its user.
+    Receipts {
+        /// The Client Identifier of the session.
+        client: ClientId,
+        /// The epoch of the connection.
+        epoch: Epoch,
+        /// The client's user, who becomes the sender.
+        user: Option<Text>,
+        /// The payload of each event.
+        events: Vec<Bytes>,
+    },
 }
 
 /// The facts about a connection that are known when it is opened.
@@ -59,6 +72,7 @@ layout! {
         1 => Opened { client: read_compact, details },
         2 => Closed { client: read_compact, epoch, details, time_ms, cause: read_compact },
         3 => Forget(user),
+        4 => Receipts { client, epoch, user, events },
     }
 }
 layout! {

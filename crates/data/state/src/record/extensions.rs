@@ -62,6 +62,8 @@ extensions! {
     3 => seen_index: u64, RETAINED_STAMPS;
     /// In the row of a retained QoS 0 message: the position of its stored copy, and so its id.
     13 => stored_at: Position, COPY_ERASURES;
+    /// Present if the publisher has asked for receipts. Its value is always true.
+    14 => wants_receipts: bool, RECEIPTS;
 }
 
 impl Extensions {

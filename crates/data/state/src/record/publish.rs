@@ -516,6 +516,8 @@ pub(crate) fn encode_properties(properties: &MessageProperties, out: &mut impl B
         user_properties,
         amendment,
         scheduled,
+        // The record has it among its extensions, which history and sinks do not copy.
+        wants_receipts: _,
     } = properties;
     let reference = match amendment {
         Some(it) if it.kind == AmendmentKind::Edit => Some((EDITS, it.original)),

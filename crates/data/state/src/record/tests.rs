@@ -66,6 +66,7 @@ fn records_survive_a_round_trip_and_no_prefix_is_taken_for_one() {
         ],
         amendment: None,
         scheduled: None,
+        wants_receipts: false,
     };
     let rich = Publish {
         qos: QoS::ExactlyOnce,

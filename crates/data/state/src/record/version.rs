@@ -47,6 +47,7 @@ impl Record {
                 ConnectionRecord::Opened { client: _, details: _ }
                 | ConnectionRecord::Closed { client: _, epoch: _, details: _, time_ms: _, cause: _ }
                 | ConnectionRecord::Forget(_) => Version::CONNECTION_EVENTS,
+                ConnectionRecord::Receipts { client: _, epoch: _, user: _, events: _ } => Version::RECEIPTS,
             },
             Self::Loss(record) => match &**record {
                 LossRecord::Topics { partition: _, topics: _ }

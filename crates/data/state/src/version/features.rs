@@ -225,4 +225,8 @@ impl Version {
     pub const PARTIAL_AVAILABILITY: Self = Self(9);
     /// The limits of a partition include the weights of its estimate of memory.
     pub const MEMORY_WEIGHTS: Self = Self(9);
+    /// A sink can have a condition and a template, and counts the messages that it leaves out.
+    pub const SINK_TEMPLATES: Self = Self(9);
+    /// A publisher can ask for an event whenever a subscriber acknowledges its message.
+    pub const RECEIPTS: Self = Self(9);
 }

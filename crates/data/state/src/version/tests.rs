@@ -66,6 +66,7 @@ fn properties() -> Box<MessageProperties> {
         user_properties: vec![(Text::from_static("a"), Text::from_static("1"))],
         amendment: None,
         scheduled: None,
+        wants_receipts: false,
     })
 }
 

@@ -37,6 +37,8 @@ pub(crate) struct Keys {
 #[derive(Debug)]
 struct KeySet {
     source: Source,
+    /// The setting that leads to it, which the metric of failed loads names.
+    setting: &'static str,
     web: Web,
     checks_issuer_and_audience: bool,
     published: RwLock<Published>,
@@ -53,7 +55,11 @@ enum Source {
 }
 
 impl Keys {
-    pub(super) fn new(config: &AuthConfig, web: &Web) -> Result<Arc<Self>, Error> {
+    pub(super) fn new(
+        config: &AuthConfig,
+        web: &Web,
+        setting: &'static str,
+    ) -> Result<Arc<Self>, Error> {
         let secrets = read_secrets(config)?;
         for warning in &secrets.warnings {
             warn!("{warning}");
@@ -64,6 +70,7 @@ impl Keys {
                 true => Source::Url(jwks.clone()),
                 false => Source::File(jwks.into()),
             },
+            setting,
             web: web.clone(),
             checks_issuer_and_audience: config.checks_issuer_and_audience(),
             published: RwLock::new(published),
@@ -211,7 +218,7 @@ impl KeySet {
         self.is_out_of_reach
             .store(parsed.is_err(), Ordering::Relaxed);
         magpie_metrics::RELOAD_FAILED
-            .with("auth.jwks")
+            .with(self.setting)
             .set(u8::from(parsed.is_err()));
         match parsed {
             Ok(published) => {

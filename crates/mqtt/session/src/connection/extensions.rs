@@ -73,6 +73,18 @@ impl Connection {
         matches!(&self.state, State::Established(it) if it.terms.wants_live)
     }
 
+    /// Whether the client gets a notice at the end of its retained and of its queued messages.
+    #[must_use]
+    pub fn wants_caught_up(&self) -> bool {
+        matches!(&self.state, State::Established(it) if it.terms.wants_caught_up)
+    }
+
+    /// Whether the connection has resumed a stored session.
+    #[must_use]
+    pub fn is_resumed(&self) -> bool {
+        matches!(&self.state, State::Established(it) if it.is_resumed)
+    }
+
     /// Sets whether `$history/` is reserved for requests. A SUBSCRIBE to it is then granted without creating a subscription: responses need none, and no
     /// other message must be mistaken for a response. It also makes `$from/` the prefix of a replay, in SUBSCRIBE and UNSUBSCRIBE.
     pub fn reserve_history(&mut self, is_reserved: bool) {

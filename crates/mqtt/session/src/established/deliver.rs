@@ -223,7 +223,10 @@ impl Established {
         outputs: &mut VecDeque<Output>,
     ) -> Result<(), CloseCause> {
         match self.sent(ack.packet_id) {
-            Some((_, QoS::AtLeastOnce)) => self.finish(ack, now, outputs),
+            Some((_, QoS::AtLeastOnce)) => {
+                self.note_acceptance(ack, outputs);
+                self.finish(ack, now, outputs);
+            }
             Some(_) => return Err(Violation::protocol_error("PUBACK for a QoS 2 message").into()),
             None => outputs.push_back(Output::Note(Note::UnknownPacketId)),
         }
@@ -246,8 +249,12 @@ impl Established {
             // [MQTT-4.3.3-4], [MQTT-4.4.0-2]: an error ends the delivery, without PUBREL or redelivery.
             Some(_) if ack.reason.is_error() => self.finish(ack, now, outputs),
             Some((Step::Released, _)) => outputs.push_back(pubrel(packet_id, ReasonCode::Success)),
-            Some(_) if self.session.is_durable() => self.receive(packet_id, now, outputs),
+            Some(_) if self.session.is_durable() => {
+                self.note_acceptance(ack, outputs);
+                self.receive(packet_id, now, outputs);
+            }
             Some(_) => {
+                self.note_acceptance(ack, outputs);
                 // The PUBLISH is never resent after PUBREL, so the message can be freed [MQTT-4.3.3-5], [MQTT-4.3.3-6].
                 self.session.inflight.release(packet_id);
                 outputs.push_back(pubrel(packet_id, ReasonCode::Success));
@@ -279,6 +286,21 @@ impl Established {
             None => outputs.push_back(Output::Note(Note::UnknownPacketId)),
         }
         Ok(())
+    }
+
+    /// Asks the node for a receipt, if the message wants one and the client has not refused it.
+    #[inline]
+    fn note_acceptance(&self, ack: &Ack, outputs: &mut VecDeque<Output>) {
+        if let Some(entry) = self.session.inflight.get(ack.packet_id)
+            && let Some(published) = entry.published()
+            && published.message.wants_receipts()
+            && !ack.reason.is_error()
+        {
+            outputs.push_back(Output::Receipt {
+                token: entry.token,
+                message: Arc::clone(&published.message),
+            });
+        }
     }
 
     /// The step and QoS of the delivery that the client may acknowledge with this id. An unbound delivery was never sent, so it does not count.

@@ -117,7 +117,12 @@ impl Established {
             Subject::Received,
             self.handshakes.get_or_insert_default().receives.ask(asked),
         );
-        outputs.push_back(Output::Received { ticket, packet_id });
+        let entry = self.session.inflight.get(packet_id);
+        outputs.push_back(Output::Received {
+            ticket,
+            packet_id,
+            token: entry.map(|it| it.token).unwrap_or_default(),
+        });
     }
 
     /// Sends PUBREL packets in the order of their PUBREC, up to the first that is not stored yet [MQTT-4.6.0-4], [MQTT-4.6.0-4 v3.1.1].

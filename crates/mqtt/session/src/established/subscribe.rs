@@ -16,7 +16,8 @@ use crate::session::SubscriptionState;
 use crate::ticket::Subject;
 use crate::violation::Violation;
 use crate::{
-    CloseCause, LIVE_TOPIC, Note, Output, Subscription, Ticket, chat_topic, history_topic,
+    CAUGHT_UP_TOPIC, CloseCause, LIVE_TOPIC, Note, Output, Subscription, Ticket, chat_topic,
+    history_topic,
 };
 
 /// The User Property by which a SUBSCRIBE asks its share groups to keep the messages of each topic in order.
@@ -153,6 +154,9 @@ impl Established {
             } else if self.reserves_history && filter.as_str() == LIVE_TOPIC {
                 self.terms.wants_live = true;
                 Err(ReasonCode::granted(options.qos.min(self.limits.qos_max)))
+            } else if filter.as_str() == CAUGHT_UP_TOPIC {
+                self.terms.wants_caught_up = true;
+                Err(ReasonCode::granted(QoS::AtMostOnce))
             } else if self.reserves_chats && chat_topic(filter.as_str()).is_some() {
                 self.listens_to_chats = true;
                 Err(ReasonCode::granted(QoS::AtMostOnce))

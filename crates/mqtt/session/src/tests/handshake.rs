@@ -105,6 +105,7 @@ fn each_step_is_made_safe_before_the_client_sees_it() {
     let expected = Output::Received {
         ticket: received,
         packet_id: id(1),
+        token: token(77),
     };
     assert_eq!(outputs, [expected]);
     // A repeat while it is open is answered by the same PUBREL.

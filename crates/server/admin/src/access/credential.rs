@@ -13,6 +13,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::{StreamExt as _, stream};
 use magpie_access::ApiKey;
+use magpie_auth::Operator;
 use tokio::time::timeout;
 
 use super::{Access, Refusal, foreign_host};
@@ -84,7 +85,7 @@ impl Credential {
         }))
     }
 
-    /// Returns the key, or `None` if the request needs no key to be `admin`.
+    /// Returns the key, which stands for a person after a single sign-on, or `None` if the request needs no key to be `admin`.
     pub(super) async fn check(&self) -> Result<Option<Arc<ApiKey>>, Refusal> {
         let access = &self.access;
         if access.tokens.matches(&self.offered) {
@@ -96,6 +97,11 @@ impl Credential {
                 true => Err(Refusal::ExpiredKey(key.name.clone())),
                 false => Ok(Some(key)),
             };
+        }
+        if let Some(sso) = &access.sso
+            && let Some(operator) = sso.verify(&self.offered, &access.state.clock()).await
+        {
+            return operator.map(key_of).map(Some).map_err(Refusal::Sso);
         }
         if access.tokens.is_set() {
             return Err(Refusal::Token);
@@ -113,7 +119,7 @@ impl Credential {
             let policy = Arc::clone(&cluster.access.policy().borrow());
             policy.tables().api_keys().next().is_some()
         });
-        Err(if has_keys {
+        Err(if has_keys || access.sso.is_some() {
             Refusal::Token
         } else {
             Refusal::Closed
@@ -144,6 +150,18 @@ impl Credential {
             (_, false) => Err(Refusal::Unconfirmed),
         }
     }
+}
+
+/// No stored key can have a colon in its name.
+fn key_of(operator: Operator) -> Arc<ApiKey> {
+    Arc::new(ApiKey {
+        name: format!("sso:{}", operator.name),
+        hash: String::new(),
+        scope: operator.scope,
+        topics: Vec::new(),
+        created_ms: 0,
+        expires_ms: operator.expires_ms,
+    })
 }
 
 /// The bearer token, or the password of basic authentication.

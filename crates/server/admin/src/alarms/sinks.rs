@@ -148,6 +148,7 @@ mod tests {
             delivered: 0,
             dead_letters: 0,
             missed: 7,
+            omissions: Default::default(),
             is_failing: false,
             is_refused: false,
             last_error: None,

@@ -131,6 +131,9 @@ struct NewMessage {
     sender: Option<String>,
     /// Schedules the message: it is published after this many seconds. Needs `cluster.delayed`.
     delay_s: Option<u64>,
+    /// Asks for an event on `$events/receipts/CLIENT` whenever a subscriber acknowledges the message. It needs QoS 1 or 2, and no `retain`.
+    #[serde(default)]
+    receipt: bool,
     /// The id of the message that this one edits, as the user property `magpie-edits`. Needs the scope `backend` or `admin`, and a history rule
     /// with `edit_within_s`.
     edits: Option<String>,
@@ -420,6 +423,7 @@ impl NewMessage {
                 .collect::<Result<_, ApiError>>()?,
             amendment: None,
             scheduled: None,
+            wants_receipts: self.receipt,
         };
         let properties = (properties != MessageProperties::default()).then(|| Box::new(properties));
         let message = Message {

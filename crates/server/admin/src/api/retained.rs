@@ -1,16 +1,18 @@
 //! `/retained`: the retained messages of the cluster.
 
-use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::{Extension, Json};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use magpie_access::Scope::{Admin, Read};
-use magpie_codec::{TopicFilter, TopicName};
+use magpie_access::Scope::{Admin, Backend, Read};
+use magpie_broker::{NewMessage, NotPublished};
+use magpie_codec::{Message, QoS, TopicFilter, TopicName};
 use magpie_state::LogMessage;
 use serde::{Deserialize, Serialize};
 
 use super::page::limit;
+use crate::access::Identity;
 use crate::error::ApiError;
 use crate::extract::{Path, Query};
 use crate::route::Route;
@@ -21,13 +23,16 @@ pub const LIMIT_MAX: usize = 1000;
 /// The most bytes of a payload that the API returns.
 pub const PREVIEW_BYTES: usize = 4096;
 
+/// The most bytes of messages on a page with payloads, unless its first message is larger.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/retained", list)
-            .scopes(&[Read])
+            .scopes(&[Read, Backend])
             .with_query()
-            .doc("listRetained", "List the retained messages by topic")
-            .response(200, "One page."),
+            .doc("listRetained", "List the retained messages by topic, on request with their whole payloads")
+            .response(200, "One page. With payloads, it ends after about 1 MiB."),
         Route::get("/retained/{topic}", show)
             .scopes(&[Admin])
             .doc("getRetained", "Get a retained message with the start of its payload")
@@ -37,7 +42,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::delete("/retained/{topic}", clear)
             .scopes(&[Admin])
             .audited("retained.clear")
-            .doc("deleteRetained", "Delete a retained message. This also frees one that has expired but is still stored.")
+            .doc("deleteRetained", "Delete a retained message. This also frees one that has expired but is still stored. If a sink takes the topic, this publishes an empty retained message, which the sink passes on.")
             .parameter("topic", "The topic name.")
             .response(204, "The message is deleted.")
             .response(404, "The topic has no retained message."),
@@ -56,14 +61,51 @@ pub struct Params {
     pub limit: Option<usize>,
     /// The `next` of the previous page.
     pub after: Option<String>,
+    /// Adds the whole payloads. That needs the scope `backend` or `admin`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub payloads: Option<bool>,
 }
 
 #[derive(Serialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 struct RetainedList {
-    messages: Vec<RetainedMessage>,
+    messages: Vec<ListedRetained>,
     /// The `after` for the next page; null on the last page.
     next: Option<String>,
+}
+
+/// A retained message. It has one of the two payloads if those were requested.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+struct ListedRetained {
+    #[serde(flatten)]
+    message: RetainedMessage,
+    /// The payload, if it is UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload: Option<String>,
+    /// Any other payload, in Base64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload_base64: Option<String>,
+}
+
+impl ListedRetained {
+    fn new(item: &LogMessage) -> Self {
+        Self {
+            message: item.into(),
+            payload: None,
+            payload_base64: None,
+        }
+    }
+
+    fn with_payload(item: &LogMessage) -> Self {
+        let payload = &item.message.payload;
+        let text = std::str::from_utf8(payload).ok();
+        Self {
+            message: item.into(),
+            payload: text.map(str::to_owned),
+            payload_base64: text.is_none().then(|| STANDARD.encode(payload)),
+        }
+    }
 }
 
 /// A retained message, without its payload.
@@ -101,6 +143,7 @@ pub struct RetainedDetails {
 
 async fn list(
     State(state): State<SharedState>,
+    Extension(identity): Extension<Identity>,
     Query(page): Query<Params>,
 ) -> Result<Json<RetainedList>, ApiError> {
     let cluster = state.formed_cluster()?;
@@ -109,14 +152,19 @@ async fn list(
         .map_err(|_| ApiError::bad_request(&"not a topic filter").field("filter"))?;
     let after = page.after.as_deref().map(topic_name).transpose();
     let after = after.map_err(|error| error.field("after"))?;
-    let listed = cluster.retained.list(&filter, after.as_ref(), limit, |it| {
-        RetainedMessage::from(it)
-    });
+    let (retained, after) = (&cluster.retained, after.as_ref());
+    let listed = if page.payloads == Some(true) {
+        identity.require(Backend, "reading payloads")?;
+        let keep = ListedRetained::with_payload;
+        retained.list_within(&filter, after, limit, PAGE_BYTES_MAX, keep)
+    } else {
+        retained.list(&filter, after, limit, ListedRetained::new)
+    };
     let (messages, has_more) = listed.await?;
     let next = messages
         .last()
         .filter(|_| has_more)
-        .map(|it| it.topic.clone());
+        .map(|it| it.message.topic.clone());
     Ok(Json(RetainedList { messages, next }))
 }
 
@@ -158,8 +206,37 @@ async fn clear(
             return Err(absent(&topic));
         }
     }
-    cluster.retained.clear(&name).await?;
+    let mut filters = cluster
+        .sinks
+        .all()
+        .into_iter()
+        .flat_map(|it| Vec::from_iter(it.topic_filters()));
+    if !(filters.any(|it| it.matches(&name)) && publish_clearing(&state, &name).await?) {
+        cluster.retained.clear(&name).await?;
+    }
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// Clears the topic as a client would, so that its sinks pass that on. Returns false if a limit has
+/// refused it; an operator can clear the topic nonetheless.
+async fn publish_clearing(state: &SharedState, topic: &TopicName) -> Result<bool, ApiError> {
+    let clearing = NewMessage {
+        message: Message::new(topic.clone(), Default::default()),
+        qos: QoS::AtLeastOnce,
+        retain: true,
+        key: None,
+        delay_s: None,
+    };
+    match state.node()?.publish(vec![clearing]).await.pop() {
+        Some(Err(
+            error @ (NotPublished::NoLeader | NotPublished::Unavailable(_) | NotPublished::Unknown),
+        )) => Err(ApiError::unavailable(&error)),
+        Some(Err(error)) => {
+            tracing::warn!(topic = ?topic.as_str(), %error, "a retained message is cleared, but its sinks are not told");
+            Ok(false)
+        }
+        _ => Ok(true),
+    }
 }
 
 impl From<&LogMessage> for RetainedMessage {

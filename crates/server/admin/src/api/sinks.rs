@@ -1,5 +1,6 @@
 //! `/sinks`: the webhooks, Kafka topics and MQTT brokers that receive messages. No response and no audit entry has a sink's secrets.
 
+mod preview;
 pub(super) mod settings;
 
 use axum::extract::State;
@@ -18,6 +19,7 @@ use crate::error::{ApiError, CLUSTER_REFUSES};
 use crate::extract::{Body, LIST_BYTES_MAX, Path};
 use crate::route::Route;
 use crate::state::SharedState;
+pub use preview::SinkPreview;
 pub use settings::SinkSettings;
 
 const NAME: &str = "The name of the sink: 1 to 64 ASCII letters, digits, dots, hyphens or underscores, beginning with a letter or digit.";
@@ -44,7 +46,7 @@ pub(super) fn routes() -> Vec<Route> {
             .scopes(&[Admin])
             .body_bytes_max(LIST_BYTES_MAX)
             .audited("sink.set")
-            .doc("changeSink", "Change the secrets, the destination, the budget or `qos0` of a sink. Fields that are left out keep their values, and a paused sink stays paused.")
+            .doc("changeSink", "Change the secrets, the destination, the condition, the template, the budget or `qos0` of a sink. Fields that are left out keep their values, and a paused sink stays paused.")
             .parameter("name", NAME)
             .response(200, "The sink continues with its backlog.")
             .response(404, ABSENT)
@@ -132,6 +134,18 @@ pub struct Sink {
     pub rate: Option<u32>,
     /// Rejections pause the sink only if they concern this many senders; null if one suffices.
     pub pause_senders: Option<u8>,
+    /// The expression that selects its messages; null if it sends all.
+    #[serde(rename = "where")]
+    pub condition: Option<String>,
+    /// The template that renders each message; null if it sends CloudEvents.
+    pub body: Option<String>,
+    /// `json`, `influx` or `text` with a template; otherwise null.
+    pub body_format: Option<String>,
+    /// Whether the template gets deletes and the notices of erasures. If not, they do not reach the receiver.
+    #[serde(default)]
+    pub body_deletes: bool,
+    /// Only in the response to a request with `where`, `body` or a sample; otherwise null.
+    pub preview: Option<SinkPreview>,
     /// The timeout of one attempt, in milliseconds.
     pub timeout_ms: u32,
     /// The budget of one copy of its backlog.
@@ -160,10 +174,16 @@ pub struct Sink {
     pub backlog_bytes: u64,
     /// The messages that the receiver has accepted.
     pub delivered: u64,
-    /// The messages that the receiver has rejected, or an operator has skipped.
+    /// The messages that the receiver has rejected, the condition or template has failed on, or an operator has skipped.
     pub dead_letters: u64,
     /// The messages that it has missed while it was suspended.
     pub missed: u64,
+    /// The messages that its condition or template has left out.
+    #[serde(default)]
+    pub filtered: u64,
+    /// The messages that expired or were erased in its backlog, before it could send them.
+    #[serde(default)]
+    pub expired: u64,
     /// The matching QoS 0 and direct messages that it has not sent. With `qos0`, it skips no QoS 0
     /// message. Each node counts them from its start.
     pub skipped: u64,
@@ -216,11 +236,12 @@ async fn add(
     let cluster = state.current_cluster().await?;
     let refusal = |error| refusal(&name, error);
     cluster.sinks.check(&new).map_err(refusal)?;
+    let preview = settings.preview(&new.destination, &new.filters, &cluster.clock)?;
     if settings.probe != Some(false) {
         probe(cluster, &name, &new.destination, &new.filters).await?;
     }
     cluster.sinks.add(new).await.map_err(refusal)?;
-    let (details, mut sink) = changed(cluster, &name, &settings).await?;
+    let (details, mut sink) = changed(cluster, &name, &settings, preview).await?;
     if let SinkStart::History { from_ms } = settings.start(&cluster.clock)? {
         let gaps = gap_warnings(cluster, &sink.filters, from_ms).await;
         sink.warnings.extend(gaps);
@@ -238,15 +259,17 @@ async fn set(
     let refusal = |error| refusal(&name, error);
     let known = cluster.sinks.destination(&name);
     let known = known.ok_or_else(|| refusal(SinkError::NotFound))?;
-    let destination = Some(settings.applied_to(known.clone())?).filter(|it| *it != known);
+    let sinks = cluster.sinks.all().into_iter().filter(|it| it.name == name);
+    let filters = Vec::from_iter(sinks.flat_map(|it| it.filters));
+    let destination = settings.applied_to(known.clone())?;
+    let preview = settings.preview(&destination, &filters, &cluster.clock)?;
+    let destination = Some(destination).filter(|it| *it != known);
     if let Some(destination) = &destination {
         cluster
             .sinks
             .check_destination(destination)
             .map_err(refusal)?;
         if settings.probe != Some(false) {
-            let sinks = cluster.sinks.all().into_iter().filter(|it| it.name == name);
-            let filters = Vec::from_iter(sinks.flat_map(|it| it.filters));
             probe(cluster, &name, destination, &filters).await?;
         }
     }
@@ -256,7 +279,7 @@ async fn set(
         stores_qos0: settings.qos0,
     };
     cluster.sinks.update(&name, update).await.map_err(refusal)?;
-    changed(cluster, &name, &settings).await
+    changed(cluster, &name, &settings, preview).await
 }
 
 async fn pause(
@@ -331,10 +354,14 @@ async fn changed(
     cluster: &Cluster,
     name: &str,
     settings: &SinkSettings,
+    preview: Option<SinkPreview>,
 ) -> Result<(Extension<Details>, Json<Sink>), ApiError> {
-    let sink = describe_one(cluster, name).await?;
+    let sink = Sink {
+        preview,
+        ..describe_one(cluster, name).await?
+    };
     let details = json!({
-        "filters": sink.filters, "qos0": sink.qos0, "url": sink.url, "bytes_max": sink.bytes_max, "from": settings.from, "credentials_set": settings.credentials(),
+        "filters": sink.filters, "qos0": sink.qos0, "url": sink.url, "where": sink.condition, "body": sink.body, "bytes_max": sink.bytes_max, "from": settings.from, "credentials_set": settings.credentials(),
     });
     Ok((Extension(Details(details)), Json(sink)))
 }
@@ -431,6 +458,11 @@ fn describe(cluster: &Cluster, status: SinkStatus, skipped: u64) -> Sink {
         mqtt_version: name_of(destination.mqtt_version),
         rate: destination.rate.map(Into::into),
         pause_senders: destination.pause_senders.map(Into::into),
+        condition: destination.condition,
+        body: destination.body,
+        body_format: name_of(destination.body_format),
+        body_deletes: destination.body_deletes,
+        preview: None,
         timeout_ms: destination.timeout_ms,
         bytes_max: sink.bytes_max,
         dead_letter_topic: sink.dead_letter_topic,
@@ -447,6 +479,8 @@ fn describe(cluster: &Cluster, status: SinkStatus, skipped: u64) -> Sink {
         delivered: status.delivered,
         dead_letters: status.dead_letters,
         missed: status.missed,
+        filtered: status.omissions.filtered,
+        expired: status.omissions.expired,
         skipped,
         last_error,
         last_error_ms,

@@ -50,7 +50,9 @@ async function send(path, { method = 'GET', body, signal, token = sessionStorage
     sessionStorage.setItem(REFUSED, '1');
     signOut();
   }
-  const why = answer.status === 401 ? 'This key or token is unknown, expired or revoked.' : sentence(await answer.text());
+  // Only for a token of single sign-on, which is a JWT, does the node know more.
+  const isUnknown = answer.status === 401 && !token?.startsWith('ey');
+  const why = isUnknown ? 'This key or token is unknown, expired or revoked.' : sentence(await answer.text());
   throw Object.assign(new Error(why ?? `The node refused the request with status ${answer.status}.`), { status: answer.status });
 }
 

@@ -2,7 +2,8 @@
 
 import { ask, keepToken, wasRefused } from './api.js';
 import { dialog } from './dialog.js';
-import { button, field, make } from './dom.js';
+import { button, field, make, wrong } from './dom.js';
+import { beginSignOn, findProvider, finishSignOn } from './sso.js';
 
 /** @typedef {{ name: string | null, scope: string }} Identity The name is null for the API token. */
 
@@ -17,32 +18,55 @@ let identity = null;
  * @returns {Promise<Identity>}
  */
 export async function signIn() {
-  const notice = wasRefused() ? 'You were signed out: the key has expired or was revoked.' : null;
+  let notice = wasRefused() ? 'You were signed out: the key or token has expired or was revoked.' : null;
+  try {
+    const token = await finishSignOn();
+    if (token) return await use(token);
+  } catch (error) {
+    notice = error.message;
+  }
   try {
     if (!notice) identity = await identify();
   } catch (error) {
     if (error.status !== 401 && error.status !== 403) throw error;
   }
   // A browser closes any dialog at the second Escape.
-  while (!identity) identity = await askForKey(notice);
+  while (!identity) identity = await askForKey(notice, await findProvider());
   return identity;
 }
 
-/** @param {string | null} notice */
-function askForKey(notice) {
+/**
+ * @param {string | null} notice
+ * @param {import('./sso.js').Provider | null} provider
+ */
+function askForKey(notice, provider) {
+  const signOn = provider && (provider.error ?? signOnButton(provider));
   return dialog({
     title: 'Sign in',
-    text: [notice && make('p', { class: 'note warn' }, notice), 'Enter an API key with the scope read or admin, or the API token. The page keeps it until this tab is closed.'],
+    text: [notice && make('p', { class: 'note warn' }, notice), signOn, 'Enter an API key with the scope read or admin, or the API token. The page keeps it until this tab is closed.'],
     fields: [field('API key or token', { name: 'token', type: 'password', required: true, autofocus: true })],
     yes: 'Sign in',
     isNeeded: true,
-    submit: async (given) => {
-      const token = given.token.trim();
-      const found = await identify(token);
-      keepToken(token);
-      return found;
-    },
+    submit: (given) => use(given.token.trim()),
   });
+}
+
+/** @param {import('./sso.js').Provider} provider */
+function signOnButton(provider) {
+  const failure = make('div', {});
+  const begin = () => beginSignOn(provider).catch((error) => failure.replaceChildren(wrong(error)));
+  return make('div', {}, make('p', {}, button('Use single sign-on', begin)), failure);
+}
+
+/**
+ * Keeps a token that the node accepts.
+ * @param {string} token
+ * @returns {Promise<Identity>}
+ */
+async function use(token) {
+  identity = await identify(token);
+  keepToken(token);
+  return identity;
 }
 
 /**

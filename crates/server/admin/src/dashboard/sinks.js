@@ -64,6 +64,9 @@ function state(sink) {
     sink.blocking.length > 0 && `It waits for message ${sink.blocking[0].id} on topic ${sink.blocking[0].topic}.`,
     sink.skipped > 0 && `It has skipped ${some(sink.skipped, 'message')} with QoS 0 or a direct topic.`,
     sink.missed > 0 && `It has missed ${some(sink.missed, 'message')}.`,
+    sink.filtered > 0 && `Its condition or template has left out ${some(sink.filtered, 'message')}.`,
+    sink.expired > 0 && `It has left out ${some(sink.expired, 'expired or erased message')}.`,
+    sink.body && !sink.body_deletes && 'Deletes and erasures do not reach its receiver.',
     sink.reading_history && 'It is sending history, which the lag does not count.',
     sink.last_error !== null && `Last error, ${ago(sink.last_error_ms)} ago: ${sink.last_error}`,
   ];

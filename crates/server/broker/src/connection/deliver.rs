@@ -31,7 +31,9 @@ impl Driver {
             && self.out.can_deliver(&self.node)
             && !self.subscribing.holds_deliveries()
         {
-            let is_paced = self.ack_window.is_full() || memory::is_window_full(self, pressure);
+            let is_paced = self.ack_window.is_full()
+                || self.has_many_receipts()
+                || memory::is_window_full(self, pressure);
             let accepts =
                 |qos| self.session.can_accept(qos) && (qos == QoS::AtMostOnce || !is_paced);
             let Some(next) = self.inbox.poll_delivery(&*self.handle.mailbox, accepts) else {

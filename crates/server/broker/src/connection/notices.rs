@@ -2,7 +2,7 @@
 //! that it relies on a feature of another broker.
 
 use magpie_audit::{Refusal, What};
-use magpie_codec::ReasonCode;
+use magpie_codec::{ReasonCode, TopicFilter};
 use magpie_session::{CloseCause, Connection, Eviction};
 
 use super::Driver;
@@ -62,6 +62,22 @@ impl Notices<'_> {
             let why = "$delayed/ needs cluster.delayed: the message is published at once, to this literal topic";
             self.notice(What::Publish, why, Some(topic));
         }
+    }
+
+    /// Logs a hint if a filter has a meaning in EMQX, and none here.
+    pub(super) fn hint_at_foreign_filter(&self, filter: &TopicFilter) {
+        let text = filter.filter();
+        let of_node = text
+            .strip_prefix("$SYS/brokers/")
+            .and_then(|it| it.split_once('/'));
+        let why = if of_node.is_some_and(|(_, rest)| rest.starts_with("clients/")) {
+            "$SYS has no events of clients: enable cluster.events for $events/presence/#, or cluster.connection_events for $events/connections/#"
+        } else if text.starts_with("$exclusive/") {
+            "$exclusive/ is a literal topic: for one receiver of each message, subscribe to $share/GROUP/TOPIC"
+        } else {
+            return;
+        };
+        self.notice(What::Subscribe, why, Some(filter.as_str()));
     }
 
     /// Logs the limit and the topic of a message for which an MQTT 3 client is disconnected.

@@ -11,6 +11,7 @@ use magpie_session::{Answer, Note, Outcome, Output, Ticket, Token};
 use magpie_state::{CloseKind, Record};
 use tracing::{debug, trace};
 
+use super::receipts::Step;
 use super::{Driver, End, memory};
 use crate::memory::Action;
 use crate::metrics::DropCause;
@@ -47,7 +48,11 @@ impl Driver {
                         if let Some(opening) = self.opening.take() {
                             opening.accept(&self.node.metrics.connect_duration);
                         }
+                        if self.session.wants_caught_up() {
+                            self.await_queue();
+                        }
                     }
+                    Packet::SubAck(it) => self.note_suback(it, now),
                     _ => {}
                 }
                 self.out
@@ -145,11 +150,12 @@ impl Driver {
                     self.session.handle_answer(ticket, Answer::Bound, now);
                 }
             }
-            Output::Received { ticket, packet_id } => {
-                if let Some(persistent) = &mut self.persistent {
-                    persistent.qos2.received(ticket, packet_id);
-                }
-            }
+            Output::Receipt { token, message } => self.add_receipt(token, &message),
+            Output::Received {
+                ticket,
+                packet_id,
+                token,
+            } => self.after_receipt(token, Step::Received(ticket, packet_id)),
             Output::Subscribe {
                 ticket,
                 mut subscriptions,
@@ -167,6 +173,9 @@ impl Driver {
                     let count = subscriptions.len() + denied.len();
                     let answer = Answer::Subscribed(vec![ReasonCode::QuotaExceeded; count]);
                     return self.session.handle_answer(ticket, answer, now);
+                }
+                for subscription in &subscriptions {
+                    self.notices().hint_at_foreign_filter(&subscription.filter);
                 }
                 self.subscribing.subscribe(ticket, subscriptions, denied);
             }
@@ -192,7 +201,7 @@ impl Driver {
                     // It never crossed the link.
                     Outcome::Expired | Outcome::TooLarge => _ = self.ack_window.forget_one(),
                 }
-                self.finish_delivery(token);
+                self.after_receipt(token, Step::Done(token));
                 self.count_outcome(outcome);
             }
             Output::Note(note) => self.count_note(note),

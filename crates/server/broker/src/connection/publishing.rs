@@ -49,6 +49,12 @@ impl Publishing<'_> {
         if is_scheduled && let Err(refusal) = self.take_delay(&mut outgoing) {
             return self.refuse(&outgoing, refusal, now);
         }
+        if outgoing.mentions_receipts() {
+            let may_ask = self.permissions.identity().subject.is_superuser;
+            if let Err(refusal) = outgoing.take_receipt_request(&self.node.cluster, may_ask) {
+                return self.refuse(&outgoing, refusal, now);
+            }
+        }
         if self.may_publish(&outgoing, now) {
             self.publish_in_turn(outgoing, now);
         }

@@ -300,7 +300,11 @@ impl Driver {
                 return self.received.count(publish.qos, publish.payload.len());
             }
             Packet::Connect(connect) => self.note_connect(connect),
-            Packet::Subscribe(_) | Packet::Unsubscribe(_) => self.reserve_history(packet),
+            Packet::Subscribe(subscribe) => {
+                self.reserve_history(packet);
+                self.note_subscribe(subscribe);
+            }
+            Packet::Unsubscribe(_) => self.reserve_history(packet),
             _ => {}
         }
         if let (Some(opening), Packet::Connect(_) | Packet::Auth(_)) = (&mut self.opening, packet) {

@@ -230,6 +230,9 @@ async fn prepare(
     if outgoing.key.is_some() && (new.qos == QoS::AtMostOnce || outgoing.is_direct(cluster)) {
         return Err(NotPublished::KeyUnknown);
     }
+    if outgoing.message.wants_receipts() || outgoing.mentions_receipts() {
+        outgoing.take_receipt_request(cluster, true)?;
+    }
     let Some(claim) = Claim::of(cluster, &outgoing).transpose()? else {
         return Ok(Prepared::Publish(outgoing));
     };

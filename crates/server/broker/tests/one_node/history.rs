@@ -184,6 +184,7 @@ async fn a_message_keeps_its_properties_and_an_answer_repeats_the_correlation_da
         user_properties: [pair("1"), pair("2")].into_iter().collect(),
         amendment: None,
         scheduled: None,
+        wants_receipts: false,
     }));
     let binary = message("chat/a", QoS::ExactlyOnce, vec![0xff_u8, 0]);
     client

@@ -7,6 +7,7 @@ mod authentication;
 mod backend_subscriptions;
 mod changed_subscriptions;
 mod client;
+mod confirmations;
 mod conformance;
 mod history;
 mod idle;

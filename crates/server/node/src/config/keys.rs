@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use magpie_auth::{AuthConfig, PublishCheckConfig};
+use magpie_auth::{AuthConfig, PublishCheckConfig, SsoConfig};
 use magpie_broker::{
     HistoryConfig, ListenerConfig, MailboxConfig, NamedListener, SessionConfig, SysTopicsConfig,
     WebSocketConfig,
@@ -28,6 +28,7 @@ static KEYS: LazyLock<Vec<Setting>> = LazyLock::new(|| {
         WebSocketConfig::settings(),
         ClusterSettings::settings(),
         magpie_admin::Limits::settings(),
+        SsoConfig::settings(),
     ];
     sections.into_iter().flatten().collect()
 });

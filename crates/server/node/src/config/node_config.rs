@@ -220,6 +220,7 @@ impl NodeConfig {
                 listen: settings.http_listen,
                 tokens: magpie_admin::Tokens::new(tokens.iter()),
                 limits: settings.http.clone(),
+                sso: settings.sso.clone(),
                 shared_settings: BTreeMap::new(),
             },
             api_token,
@@ -262,6 +263,7 @@ impl NodeConfig {
         let mut bounds = Vec::new();
         settings.check_bounds(&mut bounds);
         settings.http.check_bounds(&mut bounds);
+        bounds.extend(settings.sso.problems(&settings.auth));
         for problem in bounds {
             report(&problem.key, problem.what);
         }

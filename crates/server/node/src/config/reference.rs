@@ -66,7 +66,7 @@ const COMMON: [(&str, &str); 10] = [
 ];
 
 /// Each section, in the order of the page, with its heading.
-const SECTIONS: [(&str, &str); 11] = [
+const SECTIONS: [(&str, &str); 12] = [
     (
         "",
         "## Node and listeners\n\nThese keys are at the top level of the file. Each is also a flag.\n",
@@ -100,6 +100,10 @@ const SECTIONS: [(&str, &str); 11] = [
         "## `[cluster]`: timing, retention and cluster-wide limits\n",
     ),
     ("http", "## `[http]`: health checks, metrics and the API\n"),
+    (
+        "sso",
+        "## `[sso]`: single sign-on for operators\n\nSee the [guide](../guides/single-sign-on.md).\n",
+    ),
 ];
 
 /// The configuration reference, in Markdown.

@@ -130,6 +130,7 @@ magpie_config::settings! {
         pub(crate) websocket: magpie_broker::WebSocketConfig = Default::default(),
         pub(crate) cluster: magpie_cluster::ClusterSettings = Default::default(),
         pub(crate) http: magpie_admin::Limits = Default::default(),
+        pub(crate) sso: magpie_auth::SsoConfig = Default::default(),
     }
 }
 

@@ -18,9 +18,9 @@ pub(super) struct SelectionArgs {
     /// Do not print retained messages
     #[arg(short = 'R', long, conflicts_with = "retained_only")]
     no_retain: bool,
-    /// Print only retained messages, and exit at the first other one
+    /// Print only retained messages, and exit after the last one; other brokers and MQTT 3 show that only by a later message
     #[arg(long)]
-    retained_only: bool,
+    pub(super) retained_only: bool,
     /// Print only this percentage of the messages, chosen at random
     #[arg(long, value_name = "PERCENT", value_parser = parse_percent)]
     random_filter: Option<f64>,
@@ -59,6 +59,13 @@ impl Selection {
 
     /// Whether a message is selected. If so, it counts towards `-C`.
     pub(super) fn select(&mut self, incoming: &Incoming) -> bool {
+        // The notice for the retained messages ends the command like a live message, but this one may precede them.
+        if self.retained_only
+            && incoming.topic.as_str() == "$caught-up"
+            && incoming.payload == r#"{"kind":"queue"}"#
+        {
+            return false;
+        }
         self.saw_live |= self.retained_only && !incoming.retain;
         let is_unwanted = self.no_retain && incoming.retain;
         let mut filtered_out = self.filtered_out.iter();

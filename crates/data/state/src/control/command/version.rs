@@ -22,6 +22,11 @@ pub struct Requirement {
 }
 
 impl Requirement {
+    /// The state does not interpret a sink's destination, so its proposer checks this.
+    pub const SINK_TEMPLATES: Self = Self {
+        version: Version::SINK_TEMPLATES,
+        feature: "a sink's condition or template",
+    };
     const LAST_RULE_GUARD: Self = Self {
         version: Version::LAST_RULE_GUARD,
         feature: "a guarded removal of a rule",

@@ -8,7 +8,7 @@
 
 mod encoding;
 
-use std::ops::Range;
+use std::ops::{AddAssign, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -97,6 +97,24 @@ pub enum SinkCommand {
     Rules(SinkRules),
     /// Moves a cursor.
     Step(SinkStep),
+    /// Moves a cursor, which passes messages that were not sent.
+    StepOver(SinkStep, SinkOmissions),
+}
+
+/// The numbers of messages in a sink's backlog that it has not sent.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SinkOmissions {
+    /// Those that its condition or template has left out.
+    pub filtered: u64,
+    /// Those that had expired or were erased before their turn.
+    pub expired: u64,
+}
+
+impl AddAssign for SinkOmissions {
+    fn add_assign(&mut self, more: Self) {
+        self.filtered += more.filtered;
+        self.expired += more.expired;
+    }
 }
 
 /// Moves a cursor, and publishes a dead letter. It has no effect unless the cursor is still at `from`.
@@ -121,6 +139,8 @@ pub(crate) struct Sinks {
     revision: u64,
     sinks: Vec<SinkProgress>,
     qos0: Qos0Periods,
+    /// By the id of the sink, for those that have any. Since data format 9.
+    omissions: Vec<(u64, SinkOmissions)>,
 }
 
 impl PartitionState {
@@ -134,6 +154,13 @@ impl PartitionState {
     #[must_use]
     pub fn sink(&self, id: u64) -> Option<&SinkProgress> {
         self.sinks().iter().find(|sink| sink.id == id)
+    }
+
+    /// The messages that a sink has not sent.
+    #[must_use]
+    pub fn sink_omissions(&self, id: u64) -> SinkOmissions {
+        let known = self.sinks.omissions.iter().find(|it| it.0 == id);
+        known.map(|it| it.1).unwrap_or_default()
     }
 
     /// The [revision](SinkRules::revision) of the sinks that are in force here.
@@ -154,10 +181,21 @@ impl Sinks {
         changed.insert(vec![table::SINKS]);
         match command {
             SinkCommand::Rules(rules) => {
+                changed.extend(self.omissions_key());
                 self.adopt(index, rules);
                 None
             }
-            SinkCommand::Step(step) => self.step(step),
+            SinkCommand::Step(step) => self.step(step)?,
+            SinkCommand::StepOver(step, more) => {
+                let id = step.sink;
+                let dead_letter = self.step(step)?;
+                match self.omissions.iter_mut().find(|it| it.0 == id) {
+                    Some((_, known)) => *known += more,
+                    None => self.omissions.push((id, more)),
+                }
+                changed.extend(self.omissions_key());
+                dead_letter
+            }
         }
     }
 
@@ -212,17 +250,20 @@ impl Sinks {
         };
         self.sinks = rules.into_iter().map(progress_of).collect();
         self.revision = revision;
+        let sinks = &self.sinks;
+        self.omissions
+            .retain(|(id, _)| sinks.iter().any(|it| it.id == *id));
     }
 
-    /// Returns the dead letter, if the step has one and takes effect.
-    fn step(&mut self, step: SinkStep) -> Option<Arc<Message>> {
+    /// Returns `None` if the step has no effect, and otherwise its dead letter.
+    fn step(&mut self, step: SinkStep) -> Option<Option<Arc<Message>>> {
         let is_current = |it: &&mut SinkProgress| it.id == step.sink && it.cursor == step.from;
         let sink = self.sinks.iter_mut().find(is_current)?;
         sink.gaps.retain(|gap| gap.end > step.to.done);
         sink.cursor = step.to;
         sink.delivered += step.delivered;
         sink.dead_letters += step.rejected;
-        step.dead_letter
+        Some(step.dead_letter)
     }
 
     /// Makes the partition take the restored control group's sinks, even if those are older.
@@ -240,6 +281,7 @@ impl Sinks {
             revision: self.revision,
             sinks,
             qos0: self.qos0.clone(),
+            omissions: Vec::from_iter(self.omissions.iter().copied().filter(|_| keeps_counters)),
         }
     }
 }

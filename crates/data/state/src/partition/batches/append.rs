@@ -251,7 +251,11 @@ impl PartitionState {
             Record::Qos0Lost { loss, preceding } => {
                 self.history.lose_qos0(position, preceding, loss, changed);
             }
-            Record::Connection(record) => self.apply_connection(position, stream, *record),
+            Record::Connection(record) => {
+                if !self.apply_connection(position, stream, *record) {
+                    outcome.refused.push(ordinal);
+                }
+            }
             Record::TopicMembership(record) => {
                 self.membership_handler()
                     .apply(position, stream, *record, headroom, outcome);

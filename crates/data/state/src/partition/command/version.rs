@@ -51,6 +51,7 @@ impl PartitionCommand {
             Self::Sinks(command) => match &**command {
                 SinkCommand::Rules(it) => Version::newest_of(&it.rules, |rule| Version::STORED_QOS0.when(rule.stores_qos0)).max(Version::SINKS),
                 SinkCommand::Step(_) => Version::SINKS,
+                SinkCommand::StepOver(_, _) => Version::SINK_TEMPLATES,
             },
             Self::History(command) => match command {
                 HistoryCommand::Rules(it) => {

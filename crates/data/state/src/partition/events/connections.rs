@@ -71,12 +71,14 @@ impl PartitionState {
         &self.connections
     }
 
+    /// Returns false if the record is refused.
     pub(crate) fn apply_connection(
         &mut self,
         at: Position,
         holder: NodeIncarnation,
         record: ConnectionRecord,
-    ) {
+    ) -> bool {
+        let can_emit = self.can_emit_events();
         let (connections, changed) = (&mut self.connections, &mut self.changed);
         let is_attached = |client: &ClientId, epoch: Epoch| {
             self.sessions.attachment(client) == Some((epoch, holder))
@@ -109,7 +111,23 @@ impl PartitionState {
             ConnectionRecord::Forget(user) => {
                 connections.erase_users(|it| it == user.as_str(), changed);
             }
+            ConnectionRecord::Receipts {
+                client,
+                epoch,
+                user,
+                events,
+            } => {
+                let is_open =
+                    is_attached(&client, epoch) || self.predecessors.contains(&client, epoch);
+                if !is_open || !can_emit {
+                    return false;
+                }
+                for receipt in event::receipts(&client, user.as_ref(), events) {
+                    self.outbox.send(&Record::Publish(receipt), changed);
+                }
+            }
         }
+        true
     }
 }
 

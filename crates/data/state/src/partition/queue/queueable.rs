@@ -306,6 +306,7 @@ mod tests {
                 user_properties: vec![(text("name"), text("")); (fields >> 5) & 3],
                 amendment: None,
                 scheduled: has(7).then_some(5),
+                wants_receipts: false,
             };
             let mut bytes = BytesMut::new();
             let record = publish("a/b", |it| {

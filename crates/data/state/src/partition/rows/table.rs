@@ -69,6 +69,7 @@ tables! {
     HISTORY_USERS = b'G',
     AWAITED_HISTORY = b'A',
     SINKS = b'S',
+    SINK_OMISSIONS = b'K',
     TRIMMED = b't',
     VERSION = b'v',
     /// One row per membership, as before data format 6.

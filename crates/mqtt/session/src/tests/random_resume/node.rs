@@ -127,9 +127,9 @@ impl Node {
                 assert!(!self.restored.contains_key(&token.position), "bound again");
                 (0, Some(ticket), bind)
             }
-            Output::Received { ticket, packet_id } => {
-                (0, Some(ticket), Effect::Received { id: packet_id })
-            }
+            Output::Received {
+                ticket, packet_id, ..
+            } => (0, Some(ticket), Effect::Received { id: packet_id }),
             Output::Publish {
                 ticket,
                 qos,

@@ -6,7 +6,7 @@ use std::num::{NonZeroU8, NonZeroU32};
 use magpie_broker::history::parse_time_ms;
 use magpie_cluster::Clock;
 use magpie_cluster::NewSink;
-use magpie_sink::{Compression, ContentType, Destination, Invalid, MqttVersion, Sasl};
+use magpie_sink::{BodyFormat, Compression, ContentType, Destination, Invalid, MqttVersion, Sasl};
 use magpie_state::SinkStart;
 use serde::{Deserialize, Serialize};
 
@@ -69,6 +69,25 @@ pub struct SinkSettings {
     /// 100 rejections in a row pause the sink only if they concern this many senders, at most 255;
     /// 0 removes the condition.
     pub pause_senders: Option<u8>,
+    /// An expression in the syntax of Jinja. Only the messages for which it holds are sent. An empty string removes it.
+    #[serde(rename = "where", skip_serializing_if = "Option::is_none")]
+    pub condition: Option<String>,
+    /// HTTP: a Jinja template that renders each message as one line of the request, in place of a CloudEvent. An empty string removes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub body: Option<String>,
+    /// The syntax of those lines, for which values are escaped: `json` (the default), `influx` or `text`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub body_format: Option<BodyFormat>,
+    /// Whether the template also gets deletes and the notices of erasures. False by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub body_deletes: Option<bool>,
+    /// The payload of a message to try `where` and `body` on. The request is refused if they fail on it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sample: Option<String>,
+    /// The topic of that message; by default one that matches the first filter.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sample_topic: Option<String>,
     /// The timeout of one attempt: 100 to 120,000 milliseconds, by default 15,000.
     pub timeout_ms: Option<u32>,
     /// The budget of one copy of the backlog: at least 64 KiB, by default 1 GiB.
@@ -148,7 +167,16 @@ impl SinkSettings {
         let unless_removed = |secret: Option<String>, owner: &Option<String>| {
             secret.filter(|_| owner.as_deref() != Some(""))
         };
+        let keeps_body = self.body.as_deref() != Some("");
         let destination = Destination {
+            condition: replaced(known.condition, self.condition.as_ref()),
+            body: replaced(known.body, self.body.as_ref()),
+            body_format: (self.body_format)
+                .or_else(|| keeps_body.then_some(known.body_format))
+                .unwrap_or_default(),
+            body_deletes: self
+                .body_deletes
+                .unwrap_or(keeps_body && known.body_deletes),
             url: self.url.clone().unwrap_or(known.url),
             batch: self.batch.or(known.batch).filter(|batch| *batch > 0),
             secrets: self.secrets.clone().unwrap_or(known.secrets),

@@ -3,18 +3,20 @@
 use bytes::{BufMut, Bytes};
 
 use super::{
-    Qos0Periods, SinkCommand, SinkCursor, SinkProgress, SinkRule, SinkRules, SinkStep, SinkWindow,
-    Sinks, table,
+    Qos0Periods, SinkCommand, SinkCursor, SinkOmissions, SinkProgress, SinkRule, SinkRules,
+    SinkStep, SinkWindow, Sinks, table,
 };
-use crate::wire::{Decoded, Wire, layout, read, read_compact};
+use crate::wire::{Decoded, Wire, layout, read, read_compact, read_whole};
 use crate::{DecodeError, Publish};
 
 layout! {
     enum SinkCommand {
         1 => Rules(rules),
         2 => Step(step),
+        3 => StepOver(step, omissions),
     }
 }
+layout! { struct SinkOmissions { filtered, expired } }
 layout! { struct SinkRules { revision, rules } }
 layout! { struct SinkCursor { done, window } }
 layout! { struct SinkWindow { upto, topic: read_compact, position } }
@@ -83,11 +85,22 @@ impl Sinks {
     }
 
     pub(in crate::partition) fn load(&mut self, mut value: Bytes) -> Result<(), DecodeError> {
-        *self = Self {
-            revision: read(&mut value, "sinks")?,
-            sinks: read(&mut value, "sinks")?,
-            qos0: Qos0Periods::read_trailing(value)?,
-        };
+        self.revision = read(&mut value, "sinks")?;
+        self.sinks = read(&mut value, "sinks")?;
+        self.qos0 = Qos0Periods::read_trailing(value)?;
+        Ok(())
+    }
+
+    pub(in crate::partition) fn omissions_key(&self) -> Option<Vec<u8>> {
+        (!self.omissions.is_empty()).then(|| vec![table::SINK_OMISSIONS])
+    }
+
+    pub(in crate::partition) fn omissions_value(&self) -> Option<Vec<u8>> {
+        self.omissions_key().map(|_| self.omissions.to_row())
+    }
+
+    pub(in crate::partition) fn load_omissions(&mut self, value: Bytes) -> Result<(), DecodeError> {
+        self.omissions = read_whole(value, "omissions of sinks")?;
         Ok(())
     }
 }

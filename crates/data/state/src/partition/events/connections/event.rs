@@ -1,9 +1,10 @@
-//! The topic and the payload of a connection event.
+//! The events that have a topic for each client: the end of a connection, and receipts.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use magpie_codec::{Message, TopicName};
+use bytes::Bytes;
+use magpie_codec::{Message, Text, TopicName};
 use serde_json::json;
 
 use crate::{ClientId, ConnectionDetails, Publish};
@@ -14,7 +15,11 @@ use crate::{ClientId, ConnectionDetails, Publish};
 /// is one level without a wildcard.
 #[must_use]
 pub fn connection_topic(client: &ClientId) -> Option<TopicName> {
-    let mut topic = String::from("$events/connections/");
+    topic_below("$events/connections/", client)
+}
+
+fn topic_below(prefix: &str, client: &ClientId) -> Option<TopicName> {
+    let mut topic = String::from(prefix);
     for byte in client.0.as_str().bytes() {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
             topic.push(char::from(byte));
@@ -53,4 +58,19 @@ pub(super) fn publish(
         stamp: None,
         sender: details.user.clone(),
     })))
+}
+
+/// The receipts with these payloads. Their sender is the client's user, as in a connection event.
+pub(super) fn receipts(
+    client: &ClientId,
+    user: Option<&Text>,
+    payloads: Vec<Bytes>,
+) -> impl Iterator<Item = Publish> {
+    let topic = topic_below("$events/receipts/", client);
+    payloads.into_iter().filter_map(move |payload| {
+        Some(Publish::from_broker(Arc::new(Message {
+            sender: user.cloned(),
+            ..Message::new(topic.clone()?, payload)
+        })))
+    })
 }
