@@ -48,7 +48,11 @@ export async function finishSignOn() {
     throw new Error(`The browser cannot call the provider's token endpoint. The provider must allow the origin ${location.origin}.`);
   });
   const tokens = await response.json().catch(() => ({}));
-  if (!response.ok) throw new Error(`The provider refused the code: ${tokens.error_description ?? tokens.error ?? response.status}. The dashboard must be a public client.`);
+  if (!response.ok) {
+    const wantsSecret = response.status === 401 || ['invalid_client', 'unauthorized_client'].includes(tokens.error);
+    const advice = wantsSecret ? 'The dashboard must be a public client.' : 'Try again.';
+    throw new Error(`The provider refused the code: ${tokens.error_description ?? tokens.error ?? response.status}. ${advice}`);
+  }
   // The ID token is meant for the client, and the access token for another audience.
   return (provider.audience === provider.client_id && tokens.id_token) || tokens.access_token;
 }
