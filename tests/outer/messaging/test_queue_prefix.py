@@ -130,3 +130,15 @@ def test_an_unknown_order_is_granted_and_logged(node: Node) -> None:
     with closing(connect(node, "misspelled")) as client:
         assert codes(client, "$share/g/o/#", properties=packets.user_property("magpie-order", "Topic")) == [0]
     node.await_log("magpie-order is not understood")
+
+
+def test_other_habits_from_emqx_are_logged(node: Node) -> None:
+    counter = connect(node, "counter")
+    codes(counter, "$SYS/brokers/+/clients/connected")
+    for client, topics, says in [
+        ("exclusive", "$exclusive/t/a", "$exclusive/ is a literal topic"),
+        ("presence", "$SYS/brokers/+/clients/+/connected", "$SYS has no events of clients"),
+    ]:
+        assert says not in node.log.read_text()
+        codes(connect(node, client), topics)
+        node.await_log(says)

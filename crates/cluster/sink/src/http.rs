@@ -164,6 +164,10 @@ impl Webhook {
         if let Some(signature) = self.target.signer.sign(id, timestamp_s, &body) {
             headers.insert("webhook-signature", ascii(&signature));
         }
+        // hyper omits the header for an empty body, and ClickHouse then answers with 411.
+        if body.is_empty() {
+            headers.insert(hyper::header::CONTENT_LENGTH, 0.into());
+        }
         let mut request = Request::new(Full::from(body));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = self.target.uri.clone();

@@ -11,7 +11,7 @@ use std::io;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use magpie_codec::{AmendmentKind, ERASED_PROPERTY, Message};
+use magpie_codec::{AmendmentKind, ERASED_PROPERTY, ERASED_UPTO_PROPERTY, Message};
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value};
 
 pub use self::sample::Preview;
@@ -21,7 +21,7 @@ use crate::{BodyFormat, Destination, Event, Invalid};
 /// The names of the two templates, which are also their fields.
 const CONDITION: &str = "where";
 const BODY: &str = "body";
-const VARIABLES: [&str; 10] = [
+const VARIABLES: [&str; 11] = [
     "topic",
     "levels",
     "payload",
@@ -32,6 +32,7 @@ const VARIABLES: [&str; 10] = [
     "time_ms",
     "deletes",
     "erased",
+    "erased_upto",
 ];
 const SOURCE_BYTES_MAX: usize = 8 << 10;
 /// The instructions of one evaluation.
@@ -77,11 +78,23 @@ impl Shape {
         environment.set_auto_escape_callback(|_| AutoEscape::None);
         environment.set_fuel(Some(FUEL));
         environment.set_formatter(|out, _, value| line::mark(out, value));
+        // These escape for HTML, and would switch our escaping off.
+        environment.remove_filter("escape");
+        environment.remove_filter("e");
+        // Every value is written as JSON anyway.
+        environment.add_filter("tojson", |value: Value| value);
+        environment.add_global("null", ());
         let mut paths = HashSet::new();
         if let Some(condition) = &destination.condition {
             // This keeps a condition from closing its tag.
             let compiled = environment.compile_expression_owned(condition.clone());
-            compiled.map(drop).map_err(|it| invalid(CONDITION, &it))?;
+            compiled.map(drop).map_err(|it| {
+                let what = format!(
+                    "{}; the operators are ==, !=, <, >, in, and, or and not",
+                    located(&it)
+                );
+                Invalid::new(CONDITION, what)
+            })?;
             let source = format!("{{% if ({condition}) %}}true{{% endif %}}");
             paths.extend(add(&mut environment, CONDITION, source)?);
         }
@@ -115,6 +128,10 @@ impl Shape {
         let is_removal = is_removal(&event.message);
         if is_removal && self.format.is_some() && !self.renders_deletes {
             return Shaped::Filtered;
+        }
+        // Without a template, the receiver keeps retained messages, and must learn that one is cleared.
+        if self.format.is_none() && event.retain && event.message.payload.is_empty() {
+            return Shaped::Sent(None);
         }
         let context = self.context(event);
         let shaped = if is_removal {
@@ -244,7 +261,8 @@ fn value_of(variable: &str, event: &Event) -> Option<Value> {
         "id" => event.id.to_string().into(),
         "time_ms" => event.published_ms.into(),
         "deletes" => deleted_id(message).into(),
-        "erased" => erased(message).into(),
+        "erased" => of_notice(message, ERASED_PROPERTY).into(),
+        "erased_upto" => of_notice(message, ERASED_UPTO_PROPERTY).into(),
         _ => return None,
     })
 }
@@ -253,13 +271,14 @@ fn deleted_id(message: &Message) -> Option<&str> {
     message.amended_id(AmendmentKind::Delete).map(|it| &**it)
 }
 
-fn erased(message: &Message) -> Option<&str> {
+/// A user property of the notice of an erasure.
+fn of_notice<'a>(message: &'a Message, property: &str) -> Option<&'a str> {
     let properties = message.properties.as_ref();
     let mut pairs = properties
-        .filter(|_| message.is_blank())?
+        .filter(|_| message.is_erasure_notice())?
         .user_properties
         .iter();
-    let (_, value) = pairs.find(|(name, _)| name.as_str() == ERASED_PROPERTY)?;
+    let (_, value) = pairs.find(|(name, _)| name.as_str() == property)?;
     Some(value)
 }
 
@@ -271,9 +290,13 @@ fn is_removal(message: &Message) -> bool {
 }
 
 fn invalid(field: &'static str, error: &Error) -> Invalid {
+    Invalid::new(field, located(error))
+}
+
+fn located(error: &Error) -> String {
     let detail = error.detail().unwrap_or_default();
     let line = error.line().unwrap_or(1);
-    Invalid::new(field, format!("{} in line {line}: {detail}", error.kind()))
+    format!("{} in line {line}: {detail}", error.kind())
 }
 
 /// Leaves out the error's details, which may quote a payload.
@@ -283,6 +306,7 @@ fn describe(error: &Error) -> String {
         ErrorKind::WriteFailure => return "its result exceeds 1 MiB".to_owned(),
         ErrorKind::UndefinedError => "a value is missing".to_owned(),
         ErrorKind::InvalidOperation => "a value has the wrong type, or is out of range".to_owned(),
+        ErrorKind::UnknownFilter | ErrorKind::UnknownTest => return located(error),
         kind => kind.to_string(),
     };
     format!("{what}, in line {}", error.line().unwrap_or(1))

@@ -36,8 +36,9 @@ pub use decoder::{Decoder, Limits};
 pub use encoder::{encode, encode_publish, encode_publish_head, publish_bytes};
 pub use error::{DecodeError, EncodeError};
 pub use message::{
-    ERASED_PROPERTY, MENTION_PROPERTY, MENTIONS_MAX, Message, MessageProperties, PayloadFormat,
-    PublishHeader, QUIET_PROPERTY, SENDER_PROPERTY, SenderProperty,
+    ERASED_PROPERTY, ERASED_UPTO_PROPERTY, MENTION_PROPERTY, MENTIONS_MAX, Message,
+    MessageProperties, PayloadFormat, PublishHeader, QUIET_PROPERTY, RECEIPT_PROPERTY,
+    SENDER_PROPERTY, SenderProperty,
 };
 pub use oversized::{Oversized, PassedOver};
 pub use overtaking::Overtaking;

@@ -110,6 +110,12 @@ pub const MENTIONS_MAX: usize = 50;
 /// Name of the user property that says what an erasure has removed, in its notice. Only a broker may write it.
 pub const ERASED_PROPERTY: &str = "magpie-erased";
 
+/// Name of the user property with the id of an erasure, in its notice. The erasure covers only earlier messages.
+pub const ERASED_UPTO_PROPERTY: &str = "magpie-erased-upto";
+
+/// Name of the user property with which a publisher asks for receipts.
+pub const RECEIPT_PROPERTY: &str = "magpie-receipt";
+
 /// How a delivery treats [`SENDER_PROPERTY`]. Publishers may use that name, so a client that relies on it must never see their values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SenderProperty {

@@ -22,7 +22,10 @@ pub(crate) fn admit(
         return Err(ReasonCode::TopicNameInvalid);
     }
     limits.check_payload(&will.payload, will.properties.as_deref())?;
-    if stamp::is_forged(will.properties.as_deref()) {
+    // A bridge would pass an unverified request for receipts on, with its own permissions.
+    let mut pairs = will.properties.iter().flat_map(|it| &it.user_properties);
+    let wants_receipts = pairs.any(|(name, _)| name.as_str() == magpie_codec::RECEIPT_PROPERTY);
+    if wants_receipts || stamp::is_forged(will.properties.as_deref()) {
         return Err(stamp::FORGED.reason);
     }
     let mut will = compact(will);

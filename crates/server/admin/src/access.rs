@@ -163,7 +163,7 @@ impl From<Refusal> for ApiError {
             Refusal::Sso(SsoRefusal::NoScope(name)) => Self::new(
                 StatusCode::FORBIDDEN,
                 format!(
-                    "{name:?} has signed in, but sso.scopes lists none of the token's values of sso.scopes_claim"
+                    "{name:?} has signed in, but is in no group that sso.scopes lists; check that the token has the claim in sso.scopes_claim (by default groups), with exactly those names"
                 ),
             ),
             Refusal::Sso(SsoRefusal::Unavailable(why)) => Self::unavailable(&format!(

@@ -210,9 +210,11 @@ pub(crate) fn of_node(
         }
     }
     for setting in &now.failed_reloads {
-        let what = format!(
+        let what = match &**setting {
+            "sso.issuer" => "cannot load the keys of the provider of single sign-on, and retries every minute: its log has the cause".to_owned(),
+            _ => format!(
             "could not reload {setting}, and still uses its previous value: its log has the cause. Correct the file or URL, then run magpie ctl reload on this node"
-        );
+        )};
         raise(Kind::ReloadFailed, Severity::Warning, &what);
     }
     if now.history_stalled_s > HISTORY_STALLED_S_MAX {

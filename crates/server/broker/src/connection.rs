@@ -16,6 +16,7 @@ mod caught_up;
 mod chats;
 mod check;
 mod close;
+mod confirmations;
 mod deliver;
 mod events;
 mod history;
@@ -73,14 +74,13 @@ use crate::sessions::persistent::PersistentSession;
 use crate::subscribe::Subscribing;
 use crate::task;
 use auth::AuthExchange;
-use caught_up::CaughtUp;
+use confirmations::Confirmations;
 use history::HistoryRequests;
 use memory::{Intake, WithShare};
 use opening::Opening;
 use pacing::AckWindow;
 use pause::Pause;
 pub(crate) use pause::wake_paused;
-use receipts::Receipts;
 pub(crate) use shared::Shared;
 use subscription_change::BackendChanges;
 use timer::Timer;
@@ -207,13 +207,6 @@ struct Waiters {
     unused: Option<Box<SessionProgress>>,
 }
 
-/// The confirmations of deliveries that publishers and the client have asked for.
-#[derive(Default)]
-struct Confirmations {
-    receipts: Receipts,
-    caught_up: CaughtUp,
-}
-
 /// How the connection ended.
 struct End {
     cause: CloseCause,
@@ -303,7 +296,7 @@ impl Driver {
                 self.start_reads(pressure);
                 has_progress |= self.history.is_some() && self.poll_history(cx);
             }
-            has_progress |= self.confirmations.is_some() && self.poll_confirmations(cx, now);
+            has_progress |= self.confirmations.is_some() && confirmations::poll(self, cx, now);
             self.end_burst();
             has_progress |= self.poll_submitting(cx);
             has_progress |= self.end_for_rate(now);
@@ -330,14 +323,6 @@ impl Driver {
         memory::report(self, pressure);
         cx.waker().wake_by_ref();
         Poll::Pending
-    }
-
-    #[cold]
-    fn poll_confirmations(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
-        let has_progress = self.poll_receipts(cx, now) | self.send_caught_up();
-        self.confirmations
-            .take_if(|it| it.receipts.is_empty() && it.caught_up.is_empty());
-        has_progress
     }
 
     /// Wakes the client's newer connections if all received packets are processed. Call it only when the task is idle. A closing connection wakes

@@ -285,7 +285,7 @@ impl NodeHttp {
         let body = json::<ErrorBody>(response);
         let sentence = body.map_or_else(|_| format!("answered {status}"), |body| body.error);
         match status.as_u16() {
-            401 if !self.has_key() => bail!(
+            401 if !self.has_key() && !sentence.contains("single sign-on") => bail!(
                 "{}: the API token is missing or wrong: use --token-file or MAGPIE_API_TOKEN",
                 self.address
             ),

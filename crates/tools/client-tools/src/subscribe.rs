@@ -116,8 +116,8 @@ impl SubArgs {
         if self.selection.retained_only {
             let connect = &mut subscriber.connector.options.properties;
             let request = (
-                Text::from_static("magpie-want"),
-                Text::from_static("caught-up"),
+                Text::from_static(selection::WANT_NOTICE.0),
+                Text::from_static(selection::WANT_NOTICE.1),
             );
             connect.user_properties.push(request);
         }
@@ -210,7 +210,7 @@ struct Subscriber<'a> {
     unsubscribe: Vec<TopicFilter>,
     selection: Selection,
     output: Output<'a>,
-    /// The server refused to clear a retained message.
+    /// The server refused to clear a retained message, or the retained messages could not be read to their end.
     was_refused: bool,
 }
 
@@ -234,6 +234,7 @@ impl Subscriber<'_> {
         stop: &Stop,
     ) -> Result<Option<Stopped>, Failure> {
         let session_present = client.connack().session_present;
+        self.selection.note_connack(client.connack());
         self.debug(|| format!("connected, session present: {session_present}"));
         let mut stopped = tokio::select! {
             subscribed = self.subscribe(&client) => {
@@ -322,6 +323,14 @@ impl Subscriber<'_> {
             if !is_wanted && self.selection.is_complete() {
                 // Not acknowledged, so a persistent session receives it again.
                 continue;
+            }
+            let is_kept = self.args.connect.disable_clean_session && incoming.qos > QoS::AtMostOnce;
+            if is_kept && self.selection.passes_over(&incoming) {
+                // An acknowledgement would lose it, and without one it may hold up the retained messages.
+                let what = "the session has queued messages, which --retained-only would discard: run it without -c";
+                self.args.connect.report("sub", &what);
+                self.was_refused = true;
+                break;
             }
             if is_wanted {
                 // With --retain-as-published, the empty message that clears comes back with RETAIN.

@@ -49,6 +49,14 @@ fn retained_messages_are_chosen_and_cleared() {
     let kept = node.prints("sub -t state/# -t none -v --retained-only");
     assert_eq!(kept, "state/kept kept\n");
     assert_eq!(node.prints("sub -t none --retained-only"), "");
+    node.prints("sub -c -i keeper -q 1 -t jobs -E");
+    node.prints("pub -q 1 -t jobs -m queued");
+    let mut keeper = node.background("sub -c -i keeper -q 1 -t state/# --retained-only");
+    assert_eq!(keeper.end(), Some(1));
+    assert_eq!(
+        node.prints("sub -c -i keeper -q 1 -t jobs -C 1"),
+        "queued\n"
+    );
     let mut subscriber = node.background("sub -t state/# -v --retained-only -V 311");
     subscriber.wait_for("state/kept kept");
     node.prints("pub -q 1 -t state/kept -m live");

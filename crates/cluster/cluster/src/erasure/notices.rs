@@ -19,8 +19,6 @@ use tokio::time::timeout;
 use super::Eraser;
 use crate::Error;
 
-/// The user property with the id of the erasure, which covers only earlier messages.
-const UPTO_PROPERTY: &str = "magpie-erased-upto";
 /// The most notices in one commit.
 const NOTICES_MAX: usize = 256;
 /// The longest search for the chats in which a user has written, and the most chats in one read.
@@ -170,7 +168,7 @@ impl Eraser {
         };
         let pairs = [
             (ERASED_PROPERTY, what),
-            (UPTO_PROPERTY, id(at).to_string()),
+            (magpie_codec::ERASED_UPTO_PROPERTY, id(at).to_string()),
             (QUIET_PROPERTY, String::new()),
         ];
         let pairs = pairs.map(|(name, value)| {

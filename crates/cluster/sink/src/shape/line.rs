@@ -13,6 +13,10 @@ pub(super) const MARK: char = '\0';
 /// Begins a value that the template has declared safe.
 const SAFE: char = '!';
 
+/// The failures that the template's own text causes.
+pub(super) const NOT_JSON: &str = "its result is not one JSON value";
+pub(super) const NOT_INFLUX: &str = "its result is not a measurement with fields";
+
 /// Writes a value as JSON, between marks.
 pub(super) fn mark(out: &mut Output<'_>, value: &Value) -> Result<(), Error> {
     let json = serde_json::to_string(value).map_err(|_| ErrorKind::BadSerialization)?;
@@ -146,7 +150,7 @@ impl Line {
             BodyFormat::Json
                 if serde_json::from_str::<serde::de::IgnoredAny>(&self.text).is_err() =>
             {
-                Err("its result is not one JSON value")
+                Err(NOT_JSON)
             }
             BodyFormat::Influx
                 if self.is_quoted
@@ -154,7 +158,7 @@ impl Line {
                     || self.text.starts_with('#')
                     || matches!(self.place, Place::Name | Place::FieldKey) =>
             {
-                Err("its result is not a measurement with fields")
+                Err(NOT_INFLUX)
             }
             _ if self.text.is_empty() => Err("its result is empty"),
             _ => Ok(self.text),

@@ -6,6 +6,7 @@ use magpie_codec::{ClusterMark, Message, MessageId, QoS, Text, TopicName};
 use minijinja::ErrorKind;
 use serde_json::{Value as Json, json};
 
+use super::line::{NOT_INFLUX, NOT_JSON};
 use super::{BODY, CONDITION, Shape, invalid};
 use crate::{Event, Invalid};
 
@@ -18,6 +19,17 @@ pub struct Preview {
     pub holds: Result<bool, String>,
     /// The line of the template if there is one, or why it fails.
     pub line: Result<Option<String>, String>,
+}
+
+impl Preview {
+    /// Why the template's own text is no valid line, if it is not.
+    #[must_use]
+    pub fn malformation(&self) -> Option<&'static str> {
+        let why = self.line.as_ref().err()?;
+        [NOT_JSON, NOT_INFLUX]
+            .into_iter()
+            .find(|it| why.contains(it))
+    }
 }
 
 impl Shape {

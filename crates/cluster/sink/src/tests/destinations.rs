@@ -99,7 +99,7 @@ fn the_stored_form_never_changes_and_only_it_has_the_secrets() {
         "url": "https://h/p?...", "batch": 5, "secrets": 1, "headers": ["a"], "ca": true, "tls": true,
         "sasl_mechanism": "scram-sha-512", "sasl_username": "u", "timeout_ms": 500,
         "client_certificate": false, "content_type": "cloudevents", "compression": null, "topic_prefix": null, "username": null, "mqtt_version": null, "rate": null,
-        "pause_senders": null,
+        "pause_senders": null, "condition": null, "body": null, "body_format": null, "body_deletes": false,
     });
     assert_eq!(json!(destination.redacted()), redacted);
     let unreadable = Destination::from_bytes(br#"{"batch":"hunter2"}"#).unwrap_err();

@@ -48,9 +48,11 @@ fn a_condition_selects_messages_and_fails_on_those_that_lack_its_fields() {
 #[test]
 fn notices_of_erasures_pass_a_condition_and_reach_a_template_only_on_request() {
     let mut notice = event(1, "a", "");
-    let pair = ("magpie-erased", "topic");
+    let pairs = [("magpie-erased", "topic"), ("magpie-erased-upto", "7")];
     Arc::make_mut(&mut notice.message).properties = Some(Box::new(MessageProperties {
-        user_properties: vec![(Text::from_static(pair.0), Text::from_static(pair.1))],
+        user_properties: pairs
+            .map(|it| (Text::from_static(it.0), Text::from_static(it.1)))
+            .into(),
         ..MessageProperties::default()
     }));
     let apply = |body, body_deletes| {
@@ -62,9 +64,9 @@ fn notices_of_erasures_pass_a_condition_and_reach_a_template_only_on_request() {
     };
     assert_eq!(apply("", false), Shaped::Sent(None));
     assert_eq!(apply("{{ [erased, deletes] }}", false), Shaped::Filtered);
-    let line = r#"["topic",null]"#.to_owned();
+    let line = r#"["topic",null,"7"]"#.to_owned();
     assert_eq!(
-        apply("{{ [erased, deletes] }}", true),
+        apply("{{ [erased, deletes, erased_upto] }}", true),
         Shaped::Sent(Some(line))
     );
 }
@@ -81,6 +83,8 @@ fn mistakes_are_refused_with_their_field() {
         ),
         ("json.t is numbr", "", "where: unknown test"),
         ("", "{{ json.t | rond }}", "body: unknown filter"),
+        ("", "{{ json.t | e }}", "body: unknown filter"),
+        ("", "{{ json.t | escape }}", "body: unknown filter"),
         ("", "{{ topic ", "body: syntax error"),
         ("", "m v={{ json.v }}", "body: is not a template of JSON"),
     ] {
@@ -127,6 +131,39 @@ fn a_preview_invents_the_fields_of_its_sample() {
     assert_eq!(preview.payload, r#"{"at":{"x":1},"t":1}"#);
     assert_eq!(preview.holds, Ok(false));
     assert_eq!(preview.line, Ok(Some(r#"[1,{"x":1},"a/1"]"#.to_owned())));
+}
+
+#[test]
+fn a_preview_recognizes_a_template_that_no_payload_can_satisfy() {
+    for (body, is_malformed) in [
+        (r#"{"a": {{ json.t }},}"#, true),
+        ("{'a': {{ json.t }}}", true),
+        (r#"{"a": ${payload.t}}"#, true),
+        (r#"{"a": {{ json.t | tojson }}, "b": {{ null }}}"#, false),
+        (r#"{"a": {{ json.t[3] }}}"#, false),
+    ] {
+        let preview = shape("", body, BodyFormat::Json).preview("a".try_into().unwrap(), None, 0);
+        assert_eq!(preview.malformation().is_some(), is_malformed, "{body}");
+    }
+}
+
+#[test]
+fn a_number_keeps_its_digits() {
+    let shape = shape("", "{{ json }}", BodyFormat::Json);
+    assert_eq!(
+        line(&shape, "a", "96.65009237804111").unwrap(),
+        "96.65009237804111"
+    );
+}
+
+#[test]
+fn the_clearing_of_a_retained_message_passes_a_condition() {
+    let clearing = Event {
+        retain: true,
+        ..event(1, "a", "")
+    };
+    let shape = shape("json.t > 30", "", BodyFormat::Json);
+    assert_eq!(shape.apply(&clearing), Shaped::Sent(None));
 }
 
 /// Splits at the separators that are neither escaped nor, with `has_strings`, in quotes.

@@ -43,8 +43,8 @@ pub enum ConnectionRecord {
         epoch: Epoch,
         /// The client's user, who becomes the sender.
         user: Option<Text>,
-        /// The payload of each event.
-        events: Vec<Bytes>,
+        /// For each event, the id of the acknowledged message and the payload.
+        events: Vec<(Text, Bytes)>,
     },
 }
 

@@ -86,6 +86,12 @@ impl SsoConfig {
                 "is also in auth.jwt_audience, so the tokens of MQTT clients would be meant for the API too: register a client of its own for it",
             ),
             (
+                audience == self.client_id.as_ref()
+                    && !self.login_scope.split(' ').any(|it| it == "openid"),
+                "login_scope",
+                "must contain openid, or the provider issues no ID token",
+            ),
+            (
                 self.scopes.as_ref().is_none_or(BTreeMap::is_empty),
                 "scopes",
                 "must give at least one group a scope, as in { admins = \"admin\" }",

@@ -88,6 +88,7 @@ fn unsafe_and_incomplete_settings_are_refused() {
         (json!({"client_id": null}), Some("sso.client_id")),
         (json!({"client_id": "chat"}), Some("sso.audience")),
         (json!({"client_id": "chat", "audience": "api"}), None),
+        (json!({"login_scope": "email"}), Some("sso.login_scope")),
         (json!({"scopes": {}}), Some("sso.scopes")),
     ] {
         let problems = config(fields.clone()).problems(&auth);

@@ -334,6 +334,7 @@ impl NewMessage {
         })?;
         identity.require_topic(&topic)?;
         if RESERVED.iter().any(|it| topic.as_str().starts_with(it))
+            || topic.as_str() == "$caught-up"
             || node.history().reserves_for_notices(topic.as_str())
         {
             return Err(ApiError::bad_request(&"only nodes publish to that topic").field("topic"));

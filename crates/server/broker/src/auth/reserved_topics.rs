@@ -1,11 +1,13 @@
-//! Topics that clients must not publish to, whatever the ACL says: `$SYS/` and `$events/`, and while a history rule exists, `$history/` and `$from/`.
+//! Topics that clients must not publish to, whatever the ACL says: `$SYS/`, `$events/` and `$caught-up`, and while a history rule exists, `$history/` and `$from/`.
 
 use magpie_codec::TopicName;
 
 /// Whether only nodes may publish to `topic`. The exception is a bridge's state: see [`bridge_of`].
 pub(crate) fn is_reserved(topic: &TopicName) -> bool {
     let topic = topic.as_str();
-    topic.starts_with("$SYS/") || topic.starts_with("$events/")
+    topic.starts_with("$SYS/")
+        || topic.starts_with("$events/")
+        || topic == magpie_session::CAUGHT_UP_TOPIC
 }
 
 /// Whether `topic` is one on which the broker sends pages of history, or the notices of replays.

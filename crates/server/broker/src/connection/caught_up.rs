@@ -1,15 +1,13 @@
-//! Tells a client that has asked for it when its retained messages, or the queue of its resumed
-//! session, have ended (ADR 97).
+//! The notices that tell a client when its retained messages, or the queue of its resumed session,
+//! have ended (ADR 97).
 
 use std::collections::VecDeque;
-use std::time::Instant;
 
+use bytes::Bytes;
 use magpie_codec::{Message, SubAck, Subscribe, TopicFilter, TopicName};
-use magpie_inbox::CatchingUp;
-use magpie_session::{CAUGHT_UP_TOPIC, Eviction};
+use magpie_inbox::{CatchingUp, Inbox, QueueLock};
+use magpie_session::{CAUGHT_UP_TOPIC, Session};
 use serde_json::json;
-
-use super::Driver;
 
 /// A client that keeps subscribing, and takes none of its messages, is disconnected when its notices
 /// take this much memory.
@@ -32,80 +30,51 @@ impl CaughtUp {
     pub(super) fn is_empty(&self) -> bool {
         self.unanswered.is_empty() && self.queue.is_none() && self.retained.is_empty()
     }
-}
 
-impl Driver {
-    /// Begins the wait for the queue, if the session has one.
     pub(super) fn await_queue(&mut self) {
-        if self.session.is_resumed() {
-            self.caught_up().queue = Some(CatchingUp::with_queue());
-        }
+        self.queue = Some(CatchingUp::with_queue());
     }
 
-    /// Call it before the session gets the packet.
     pub(super) fn note_subscribe(&mut self, subscribe: &Subscribe) {
-        let filters = subscribe.filters.iter().map(|(filter, _)| filter);
-        if !self.session.wants_caught_up() {
-            if !filters.clone().any(|it| it.as_str() == CAUGHT_UP_TOPIC) {
-                return;
-            }
-            self.await_queue();
-        }
-        let filters = filters.map(TopicFilter::compact).collect();
-        let unanswered = &mut self.caught_up().unanswered;
-        unanswered.push_back((subscribe.packet_id.number(), filters));
+        let filters = subscribe.filters.iter().map(|(filter, _)| filter.compact());
+        let id = subscribe.packet_id.number();
+        self.unanswered.push_back((id, filters.collect()));
     }
 
-    /// The inbox has the first retained messages of a SUBSCRIBE before its SUBACK is sent.
-    pub(super) fn note_suback(&mut self, suback: &SubAck, now: Instant) {
-        let Some(caught_up) = self.confirmations.as_mut().map(|it| &mut it.caught_up) else {
-            return;
-        };
+    /// The inbox has the first retained messages of a SUBSCRIBE before its SUBACK is sent. Returns
+    /// false if too many notices are waiting.
+    pub(super) fn note_suback(&mut self, suback: &SubAck) -> bool {
         let is_answered = |(id, _): &mut (u16, _)| *id == suback.packet_id.number();
-        let Some((_, filters)) = caught_up.unanswered.pop_front_if(is_answered) else {
-            return;
+        let Some((_, filters)) = self.unanswered.pop_front_if(is_answered) else {
+            return true;
         };
         let granted = filters.iter().zip(&suback.reasons);
         let granted = granted.filter(|(_, reason)| !reason.is_error());
         let filters = Vec::from_iter(granted.map(|(filter, _)| filter.as_str()));
         let payload = format!(r#"{{"kind":"retained","filters":{}}}"#, json!(filters));
-        let is_full = caught_up.bytes > BYTES_MAX;
-        caught_up.bytes += NOTICE_BYTES + payload.len();
+        let fits = self.bytes <= BYTES_MAX;
+        self.bytes += NOTICE_BYTES + payload.len();
         let notice = (CatchingUp::with_retained(), payload);
-        caught_up.retained.push_back(notice);
-        if is_full {
-            self.session.handle_close(Eviction::QuotaExceeded, now);
-        }
+        self.retained.push_back(notice);
+        fits
     }
 
-    /// Sends the next notice if it is due, and returns whether it did.
-    pub(super) fn send_caught_up(&mut self) -> bool {
-        let (Some(confirmations), Some(session)) =
-            (&mut self.confirmations, self.session.session())
-        else {
-            return false;
-        };
-        if !self.is_accepted || self.end.is_some() || !self.out.can_write(&self.node) {
-            return false;
+    /// The next notice if it is due, followed by a shorter form for a small Maximum Packet Size.
+    pub(super) fn take_due(
+        &mut self,
+        inbox: &Inbox,
+        queue: &impl QueueLock,
+        session: &Session,
+    ) -> Option<Vec<Message>> {
+        let notice =
+            |payload: Bytes| Message::new(TopicName::from_static(CAUGHT_UP_TOPIC), payload);
+        let is_over = |it: &mut CatchingUp| it.poll(inbox, queue, session);
+        if self.queue.take_if(is_over).is_some() {
+            return Some(vec![notice(r#"{"kind":"queue"}"#.into())]);
         }
-        let caught_up = &mut confirmations.caught_up;
-        let is_over = |it: &mut CatchingUp| it.poll(&self.inbox, &*self.handle.mailbox, session);
-        let payload = if caught_up.queue.take_if(is_over).is_some() {
-            r#"{"kind":"queue"}"#.to_owned()
-        } else if let Some((_, payload)) = caught_up.retained.pop_front_if(|it| is_over(&mut it.0))
-        {
-            caught_up.bytes -= NOTICE_BYTES + payload.len();
-            payload
-        } else {
-            return false;
-        };
-        let notice = Message::new(TopicName::from_static(CAUGHT_UP_TOPIC), payload.into());
-        self.out
-            .send_notice(&self.node, &self.handle, &self.session, &notice);
-        true
-    }
-
-    fn caught_up(&mut self) -> &mut CaughtUp {
-        &mut self.confirmations.get_or_insert_default().caught_up
+        let (_, payload) = self.retained.pop_front_if(|it| is_over(&mut it.0))?;
+        self.bytes -= NOTICE_BYTES + payload.len();
+        let short = r#"{"kind":"retained"}"#;
+        Some(vec![notice(payload.into()), notice(short.into())])
     }
 }

@@ -63,7 +63,7 @@ impl Driver {
                 self.node.sessions.closing_turns.wait().await;
             }
         }
-        self.finish_receipts().await;
+        super::confirmations::finish(&mut self).await;
         // An eviction does not wait for the verdicts of the publish check.
         for outgoing in self.subscribing.take_held() {
             WillTopic::of(self.permissions.as_deref(), &self.handle).note_held(&outgoing);

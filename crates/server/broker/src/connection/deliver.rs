@@ -32,7 +32,7 @@ impl Driver {
             && !self.subscribing.holds_deliveries()
         {
             let is_paced = self.ack_window.is_full()
-                || self.has_many_receipts()
+                || super::confirmations::hold_deliveries(self)
                 || memory::is_window_full(self, pressure);
             let accepts =
                 |qos| self.session.can_accept(qos) && (qos == QoS::AtMostOnce || !is_paced);

@@ -70,7 +70,9 @@ impl Notices<'_> {
         let of_node = text
             .strip_prefix("$SYS/brokers/")
             .and_then(|it| it.split_once('/'));
-        let why = if of_node.is_some_and(|(_, rest)| rest.starts_with("clients/")) {
+        let why = if of_node.is_some_and(|(_, rest)| {
+            rest.starts_with("clients/") && (rest.ends_with('#') || rest.split('/').count() > 2)
+        }) {
             "$SYS has no events of clients: enable cluster.events for $events/presence/#, or cluster.connection_events for $events/connections/#"
         } else if text.starts_with("$exclusive/") {
             "$exclusive/ is a literal topic: for one receiver of each message, subscribe to $share/GROUP/TOPIC"

@@ -12,7 +12,7 @@ use magpie_state::{CloseKind, Record};
 use tracing::{debug, trace};
 
 use super::receipts::Step;
-use super::{Driver, End, memory};
+use super::{Driver, End, confirmations, memory};
 use crate::memory::Action;
 use crate::metrics::DropCause;
 use crate::packet_trace::{From, Head};
@@ -49,10 +49,10 @@ impl Driver {
                             opening.accept(&self.node.metrics.connect_duration);
                         }
                         if self.session.wants_caught_up() {
-                            self.await_queue();
+                            confirmations::await_queue(self);
                         }
                     }
-                    Packet::SubAck(it) => self.note_suback(it, now),
+                    Packet::SubAck(it) => confirmations::note_suback(self, it, now),
                     _ => {}
                 }
                 self.out
@@ -150,16 +150,21 @@ impl Driver {
                     self.session.handle_answer(ticket, Answer::Bound, now);
                 }
             }
-            Output::Receipt { token, message } => self.add_receipt(token, &message),
+            Output::Receipt { token, message } => {
+                confirmations::note_accepted(self, token, &message)
+            }
             Output::Received {
                 ticket,
                 packet_id,
                 token,
-            } => self.after_receipt(token, Step::Received(ticket, packet_id)),
+            } => confirmations::step(self, token, Step::Received(ticket, packet_id)),
             Output::Subscribe {
                 ticket,
                 mut subscriptions,
             } => {
+                for subscription in &subscriptions {
+                    self.notices().hint_at_foreign_filter(&subscription.filter);
+                }
                 let denied = self.permissions.as_mut().map_or_else(Vec::new, |it| {
                     it.refuse_filters(&self.node.access, &self.handle, &mut subscriptions)
                 });
@@ -173,9 +178,6 @@ impl Driver {
                     let count = subscriptions.len() + denied.len();
                     let answer = Answer::Subscribed(vec![ReasonCode::QuotaExceeded; count]);
                     return self.session.handle_answer(ticket, answer, now);
-                }
-                for subscription in &subscriptions {
-                    self.notices().hint_at_foreign_filter(&subscription.filter);
                 }
                 self.subscribing.subscribe(ticket, subscriptions, denied);
             }
@@ -201,7 +203,7 @@ impl Driver {
                     // It never crossed the link.
                     Outcome::Expired | Outcome::TooLarge => _ = self.ack_window.forget_one(),
                 }
-                self.after_receipt(token, Step::Done(token));
+                confirmations::step(self, token, Step::Done(token));
                 self.count_outcome(outcome);
             }
             Output::Note(note) => self.count_note(note),

@@ -49,7 +49,7 @@ impl Publishing<'_> {
         if is_scheduled && let Err(refusal) = self.take_delay(&mut outgoing) {
             return self.refuse(&outgoing, refusal, now);
         }
-        if outgoing.mentions_receipts() {
+        if outgoing.has_receipt_property() {
             let may_ask = self.permissions.identity().subject.is_superuser;
             if let Err(refusal) = outgoing.take_receipt_request(&self.node.cluster, may_ask) {
                 return self.refuse(&outgoing, refusal, now);

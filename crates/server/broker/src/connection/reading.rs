@@ -302,7 +302,7 @@ impl Driver {
             Packet::Connect(connect) => self.note_connect(connect),
             Packet::Subscribe(subscribe) => {
                 self.reserve_history(packet);
-                self.note_subscribe(subscribe);
+                super::confirmations::note_subscribe(self, subscribe);
             }
             Packet::Unsubscribe(_) => self.reserve_history(packet),
             _ => {}

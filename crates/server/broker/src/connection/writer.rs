@@ -112,13 +112,14 @@ impl Writer {
         }
     }
 
+    /// Returns false if the notice is too large for the client.
     pub(super) fn send_notice(
         &mut self,
         node: &Shared,
         handle: &Handle,
         session: &Connection,
         notice: &Message,
-    ) {
+    ) -> bool {
         let header = PublishHeader::default();
         let bytes = publish_bytes(session.version(), &header, notice);
         // [MQTT-3.1.2-24]
@@ -130,5 +131,6 @@ impl Writer {
         if fits {
             self.send_message(node, handle, session, &header, notice);
         }
+        fits
     }
 }

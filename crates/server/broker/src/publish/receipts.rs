@@ -3,19 +3,19 @@
 use std::sync::Arc;
 
 use magpie_cluster::Cluster;
-use magpie_codec::{QoS, Text};
+use magpie_codec::{QoS, RECEIPT_PROPERTY, Text};
 use magpie_state::Version;
 
 use super::Outgoing;
 use super::refusal::{Cause, Refusal};
 
-/// The user property with which a publisher asks.
-const PROPERTY: &str = "magpie-receipt";
+/// The values of the user property that ask for nothing.
+const NO: [&str; 4] = ["false", "0", "no", ""];
 
 impl Outgoing {
     /// Whether it has the user property of a request.
     #[inline]
-    pub(crate) fn mentions_receipts(&self) -> bool {
+    pub(crate) fn has_receipt_property(&self) -> bool {
         let properties = self.message.properties.as_ref();
         properties.is_some_and(|it| it.user_properties.iter().any(is_request))
     }
@@ -37,7 +37,7 @@ impl Outgoing {
         let values = Vec::from_iter(requests.map(|(_, value)| value));
         properties.wants_receipts |= values
             .iter()
-            .any(|it| !matches!(it.as_str(), "false" | "0"));
+            .any(|it| !NO.iter().any(|no| no.eq_ignore_ascii_case(it)));
         if !properties.wants_receipts {
             return Ok(());
         }
@@ -56,5 +56,5 @@ impl Outgoing {
 }
 
 fn is_request((name, _): &(Text, Text)) -> bool {
-    name.as_str() == PROPERTY
+    name.as_str() == RECEIPT_PROPERTY
 }

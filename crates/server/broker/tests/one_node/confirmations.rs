@@ -5,6 +5,7 @@ use std::num::NonZeroU16;
 use magpie_access::User;
 use magpie_codec::{
     MessageProperties, Packet, PacketId, Publish, QoS, ReasonCode, SubscriptionOptions, Text,
+    TopicName, Will,
 };
 use serde_json::{Value, json};
 
@@ -64,14 +65,33 @@ async fn only_a_superuser_gets_receipts_and_only_for_queued_messages() {
         assert!(verdict(&mut backend, unsuitable).await.is_error());
     }
     device.hears_nothing().await;
+    let will = Will {
+        topic: TopicName::from_static("door"),
+        payload: "gone".into(),
+        qos: QOS1,
+        retain: false,
+        delay_interval_s: 0,
+        properties: command("door").properties,
+    };
+    let greeting = Greeting {
+        will: Some(Box::new(will)),
+        ..Greeting::user("ann", "secret")
+    };
+    let (_, connack) = TestClient::try_greet(node.address, "heir", greeting).await;
+    assert_eq!(connack.reason, ReasonCode::ImplementationSpecificError);
 
     assert!(!verdict(&mut backend, command("door")).await.is_error());
     backend.hears_nothing().await;
     let properties = device.next().await.properties;
     assert!(properties.is_none_or(|it| it.user_properties.is_empty()));
     let event = backend.next().await;
+    let (name, id) = event.properties.unwrap().user_properties.remove(0);
     assert_eq!(event.topic.unwrap().as_str(), "$events/receipts/hall%2F7");
     let receipt: Value = serde_json::from_slice(&event.payload).unwrap();
+    assert_eq!(
+        json!([&*name, &*id]),
+        json!(["magpie-receipt-for", receipt["id"]])
+    );
     let facts = json!([receipt["topic"], receipt["client"], receipt["user"]]);
     assert_eq!(facts, json!(["door", "hall/7", "ann"]));
 }
@@ -116,7 +136,31 @@ async fn only_a_client_that_asks_gets_a_notice() {
     let mut reader = TestClient::connect(node.address, "reader").await;
     reader.subscribe("#", QOS1).await;
     reader.hears_nothing().await;
+    let mut forged = retained("$caught-up", QOS1);
+    forged.packet_id = PacketId::new(1);
+    assert_eq!(
+        verdict(&mut reader, forged).await,
+        ReasonCode::NotAuthorized
+    );
     let options = SubscriptionOptions::default();
     reader.say_subscribe(&["$caught-up"], options).await;
     assert_eq!(reader.next().await.topic.unwrap().as_str(), "$caught-up");
+}
+
+#[tokio::test]
+async fn a_notice_that_is_too_large_for_its_client_omits_the_filters() {
+    let node = TestNode::start().await;
+    let greeting = Greeting {
+        change: |connect| {
+            let properties = connect.properties.as_mut().unwrap();
+            properties.maximum_packet_size = std::num::NonZeroU32::new(200);
+        },
+        ..Greeting::default()
+    };
+    let (mut reader, _) = TestClient::greet(node.address, "reader", greeting).await;
+    let filters = ["$caught-up", &"long".repeat(60)];
+    reader
+        .say_subscribe(&filters, SubscriptionOptions::default())
+        .await;
+    assert_eq!(text(&reader.next().await), r#"{"kind":"retained"}"#);
 }

@@ -2,9 +2,12 @@
 
 use clap::Args;
 use magpie_client::Incoming;
-use magpie_codec::TopicFilter;
+use magpie_codec::{ConnAck, TopicFilter};
 
 use super::parse_filters;
+
+/// The user property of CONNECT that asks for the notice after the retained messages. CONNACK echoes it.
+pub(super) const WANT_NOTICE: (&str, &str) = ("magpie-want", "caught-up");
 
 /// The options that select messages, named as in `mosquitto_sub`.
 #[derive(Args, Debug)]
@@ -33,8 +36,10 @@ pub(super) struct Selection {
     no_retain: bool,
     retained_only: bool,
     percent: Option<f64>,
-    /// With `--retained-only`, a message without RETAIN has arrived.
-    saw_live: bool,
+    /// With `--retained-only`, the server sends a notice after the last retained message.
+    awaits_notice: bool,
+    /// With `--retained-only`, that notice has arrived, or else any message without RETAIN.
+    has_ended: bool,
 }
 
 impl Selection {
@@ -45,8 +50,20 @@ impl Selection {
             no_retain: args.no_retain,
             retained_only: args.retained_only,
             percent: args.random_filter,
-            saw_live: false,
+            awaits_notice: false,
+            has_ended: false,
         })
+    }
+
+    /// Begins a connection.
+    pub(super) fn note_connack(&mut self, connack: &ConnAck) {
+        let mut pairs = connack.properties.iter().flat_map(|it| &it.user_properties);
+        self.awaits_notice = self.retained_only && pairs.any(|it| (&*it.0, &*it.1) == WANT_NOTICE);
+    }
+
+    /// Whether a message is left out while the retained ones have yet to end.
+    pub(super) const fn passes_over(&self, incoming: &Incoming) -> bool {
+        self.awaits_notice && !self.has_ended && !incoming.retain
     }
 
     pub(super) const fn wants_retained(&self) -> bool {
@@ -54,19 +71,17 @@ impl Selection {
     }
 
     pub(super) fn is_complete(&self) -> bool {
-        self.left == Some(0) || self.saw_live
+        self.left == Some(0) || self.has_ended
     }
 
     /// Whether a message is selected. If so, it counts towards `-C`.
     pub(super) fn select(&mut self, incoming: &Incoming) -> bool {
-        // The notice for the retained messages ends the command like a live message, but this one may precede them.
-        if self.retained_only
-            && incoming.topic.as_str() == "$caught-up"
-            && incoming.payload == r#"{"kind":"queue"}"#
-        {
+        if self.retained_only && !incoming.retain {
+            let is_notice = incoming.topic.as_str() == "$caught-up"
+                && incoming.payload.starts_with(br#"{"kind":"retained""#);
+            self.has_ended |= is_notice || !self.awaits_notice;
             return false;
         }
-        self.saw_live |= self.retained_only && !incoming.retain;
         let is_unwanted = self.no_retain && incoming.retain;
         let mut filtered_out = self.filtered_out.iter();
         if self.is_complete()

@@ -48,6 +48,13 @@ impl SinkSettings {
         let name = topic_name(&topic).map_err(|it| it.field("sample_topic"))?;
         let preview =
             Shape::new(destination)?.preview(name, self.sample.as_deref(), clock.now_ms());
+        if let (Some(why), Some(_)) = (preview.malformation(), &self.body) {
+            let what = format!(
+                "the template is refused, because {why} for the sample {}: check its quotes and commas, and write a value as {{{{ json.NAME }}}}. If it needs a real payload, pass that as sample (--sample)",
+                preview.payload
+            );
+            return Err(ApiError::bad_request(&what).field("body"));
+        }
         let error = match (&preview.holds, &preview.line) {
             (Err(why), _) | (Ok(true), Err(why)) => Some(why.clone()),
             _ => None,

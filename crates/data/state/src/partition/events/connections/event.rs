@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use magpie_codec::{Message, Text, TopicName};
+use magpie_codec::{Message, MessageProperties, Text, TopicName};
 use serde_json::json;
 
 use crate::{ClientId, ConnectionDetails, Publish};
@@ -60,16 +60,21 @@ pub(super) fn publish(
     })))
 }
 
-/// The receipts with these payloads. Their sender is the client's user, as in a connection event.
+/// History can find a receipt by its user property. Its sender is the client's user, as in a connection event.
 pub(super) fn receipts(
     client: &ClientId,
     user: Option<&Text>,
-    payloads: Vec<Bytes>,
+    events: Vec<(Text, Bytes)>,
 ) -> impl Iterator<Item = Publish> {
     let topic = topic_below("$events/receipts/", client);
-    payloads.into_iter().filter_map(move |payload| {
+    events.into_iter().filter_map(move |(id, payload)| {
+        let properties = MessageProperties {
+            user_properties: vec![(Text::from_static("magpie-receipt-for"), id)],
+            ..MessageProperties::default()
+        };
         Some(Publish::from_broker(Arc::new(Message {
             sender: user.cloned(),
+            properties: Some(Box::new(properties)),
             ..Message::new(topic.clone()?, payload)
         })))
     })
