@@ -1,4 +1,4 @@
-"""Edge brokers with the bridge of docs/guides/bridges.md, in both directions and both MQTT versions."""
+"""Edge brokers with the bridge of docs/guides/bridges.md, in both directions and both MQTT versions, and a sink that bridges to one of them."""
 
 import contextlib
 import re
@@ -10,15 +10,19 @@ import pytest
 from clients import ANSWER_S, Paho
 from kit import manual
 from kit.cluster import CALM, Cluster, free_ports
+from kit.gate import DOWN, OPEN, Gate
 from kit.mosquitto import mosquitto
 from protocol.bridges import migration
 from report import wait_until
+from storage.sinks.operator_commands import Operator
 
 pytestmark = [pytest.mark.default, pytest.mark.story]
 
 QOS = (0, 1, 2)
 # Until a subscription of QoS 0 is known on the other nodes, also of a machine that is busy.
 ROUTES_KNOWN_S = 3.0
+# A reading that meets the guide's condition.
+HOT = '{"temperature": 31}'
 
 
 class Site:
@@ -59,6 +63,17 @@ class Site:
 def site(magpie):
     with Cluster(magpie, defaults=CALM) as cluster, contextlib.ExitStack() as stack:
         yield Site(cluster, stack)
+
+
+@pytest.fixture
+def outbound(site):
+    """Yields the gate through which the sink `outbound` sends `out/#` to an edge, with the guide's condition."""
+    operator = Operator(site.cluster)
+    (condition,) = re.findall(r"--where '(.*)'", "".join(manual.blocks("guides/bridges.md", "sh")))
+    with Gate("127.0.0.1", site.edges["edge-4"]) as gate:
+        operator.sink("add", "outbound", "--filter", "out/#", "--url", f"mqtt://127.0.0.1:{gate.port}", "--where", condition)
+        yield gate
+        operator.sink("remove", "outbound")
 
 
 def test_bridges_of_both_versions_connect_and_report_their_state(site):
@@ -121,6 +136,35 @@ def test_retained_messages_cross_and_are_cleared(site):
                 late = site.client(port, f"shared/kept/{place}")
                 came = [(m.payload, m.retain) for m in (late.take(1) if payload else late.settle(0.2))]
                 assert came == ([(b"kept", True)] if payload else []), f"{name}, from {place}: {came}"
+
+
+def test_ctl_retained_clear_crosses_a_sink_with_the_condition_of_the_guide(site, outbound):
+    node = site.nodes[1]
+    there = site.client(site.edges["edge-4"], "out/kept/+")
+    for topic, payload in (("out/kept/a", '{"temperature": 30}'), ("out/kept/a", HOT), ("out/kept/b", HOT)):
+        node.api.publish(topic, payload, retain=True)
+    assert sorted((it.topic, it.payload.decode()) for it in there.take(2)) == [("out/kept/a", HOT), ("out/kept/b", HOT)]
+    node.ctl("retained", "clear", "out/kept/a")
+    assert [(it.topic, it.payload) for it in there.take(1)] == [("out/kept/a", b"")]
+    assert [it["topic"] for it in node.api.get("/retained", filter="out/kept/+")["messages"]] == ["out/kept/b"]
+    # Mosquitto would send the retained message of the first filter first.
+    late = site.client(site.edges["edge-4"], "out/kept/a", "out/kept/b")
+    assert [(it.topic, it.retain) for it in late.take(1)] == [("out/kept/b", True)]
+
+
+def test_a_sink_counts_the_messages_that_expire_while_its_receiver_is_down(site, outbound):
+    operator, api = Operator(site.cluster), site.nodes[1].api
+    there = site.client(site.edges["edge-4"], "out/reading")
+    outbound.set(DOWN)
+    api.call("POST", "/publish", {"messages": [{"topic": "out/reading", "payload": HOT, "qos": 1, "expiry_s": 1}] * 10})
+    wait_until("the expired messages are counted", ANSWER_S, lambda: operator.status("outbound")["expired"] >= 10, every=0.2)
+    outbound.set(OPEN)
+    api.publish("out/reading", lasting := '{"temperature": 32}')
+    assert [it.payload.decode() for it in there.take(1)] == [lasting]
+    wait_until("the delivery is counted", ANSWER_S, lambda: operator.status("outbound")["delivered"], every=0.1)
+    status = operator.status("outbound")
+    assert [status[it] for it in ("expired", "delivered", "filtered", "dead_letters")] == [10, 1, 0, 0], status
+    assert "outbound has left out 10 messages that expired" in operator.sink("list")
 
 
 def test_the_guide_to_moving_from_mosquitto_works(site, tmp_path):
