@@ -172,4 +172,4 @@ def test_an_alarm_suggests_a_cover_that_ends_it(magpie):
 @pytest.mark.parametrize("cover", ["cmd/#/set", "cmd/1/set", "$share/all/cmd/#"])
 def test_a_cover_must_be_a_plain_filter_with_a_wildcard(magpie, cover):
     done = programs.run([magpie, "check-config", "--route-covers", cover], code=None)
-    assert done.returncode != 0 and f'"{cover}" is not a topic filter with' in done.stdout + done.stderr
+    assert done.returncode != 0 and f'"{cover}" is not a cover: ' in done.stdout + done.stderr

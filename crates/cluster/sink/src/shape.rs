@@ -55,7 +55,7 @@ pub struct Shape {
     variables: Vec<&'static str>,
 }
 
-/// What becomes of a message.
+/// The result of the condition and the template for one message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Shaped {
     /// It is sent, as this line if the sink has a template.
@@ -125,13 +125,9 @@ impl Shape {
         if !self.has_condition && self.format.is_none() {
             return Shaped::Sent(None);
         }
-        let is_removal = is_removal(&event.message);
+        let is_removal = is_removal(event);
         if is_removal && self.format.is_some() && !self.renders_deletes {
             return Shaped::Filtered;
-        }
-        // Without a template, the receiver keeps retained messages, and must learn that one is cleared.
-        if self.format.is_none() && event.retain && event.message.payload.is_empty() {
-            return Shaped::Sent(None);
         }
         let context = self.context(event);
         let shaped = if is_removal {
@@ -204,6 +200,10 @@ fn check_body(destination: &Destination) -> Result<(), Invalid> {
     };
     let what = match destination.body_format {
         _ if body.contains(line::MARK) => "must not contain a null character",
+        // These blocks would capture the marks around their values.
+        _ if body.contains("endset") || body.contains("endfilter") => {
+            "must not have a set or filter block; join texts with ~, as in {% set name = a ~ b %}"
+        }
         BodyFormat::Json if !body.trim_start().starts_with(['{', '[', '"']) => {
             "is not a template of JSON; set body_format to influx or text (--body-format)"
         }
@@ -282,9 +282,11 @@ fn of_notice<'a>(message: &'a Message, property: &str) -> Option<&'a str> {
     Some(value)
 }
 
-/// Whether it is a delete, the notice of an erasure, or the blank remains of an edit.
-fn is_removal(message: &Message) -> bool {
-    deleted_id(message).is_some()
+/// Whether it clears a retained message, or is a delete, the notice of an erasure, or the blank remains of an edit.
+fn is_removal(event: &Event) -> bool {
+    let message = &*event.message;
+    (event.retain && message.payload.is_empty())
+        || deleted_id(message).is_some()
         || message.is_erasure_notice()
         || (message.is_blank() && message.amendment().is_some())
 }

@@ -56,7 +56,7 @@ pub struct Provider {
 pub struct Operator {
     /// The value of `sso.name_claim`, or else of `sub`.
     pub name: String,
-    /// What the person may do.
+    /// The scope that `sso.scopes` gives the person.
     pub scope: Scope,
     /// When the token expires, in Unix milliseconds.
     pub expires_ms: Option<u64>,

@@ -85,6 +85,11 @@ fn mistakes_are_refused_with_their_field() {
         ("", "{{ json.t | rond }}", "body: unknown filter"),
         ("", "{{ json.t | e }}", "body: unknown filter"),
         ("", "{{ json.t | escape }}", "body: unknown filter"),
+        (
+            "",
+            "[{% set x %}{{ id }}{% endset %}{{ x }}]",
+            "body: must not have a set",
+        ),
         ("", "{{ topic ", "body: syntax error"),
         ("", "m v={{ json.v }}", "body: is not a template of JSON"),
     ] {
@@ -162,8 +167,9 @@ fn the_clearing_of_a_retained_message_passes_a_condition() {
         retain: true,
         ..event(1, "a", "")
     };
-    let shape = shape("json.t > 30", "", BodyFormat::Json);
-    assert_eq!(shape.apply(&clearing), Shaped::Sent(None));
+    let apply = |body| shape("json.t > 30", body, BodyFormat::Json).apply(&clearing);
+    assert_eq!(apply(""), Shaped::Sent(None));
+    assert_eq!(apply("[{{ json.t }}]"), Shaped::Filtered);
 }
 
 /// Splits at the separators that are neither escaped nor, with `has_strings`, in quotes.
