@@ -326,6 +326,7 @@ impl Talk {
                 Output::Publish { ticket: None, .. }
                 | Output::OverLimit { ticket: None, .. }
                 | Output::Deliver { .. }
+                | Output::Receipt { .. }
                 | Output::SubscriptionChanged { .. }
                 | Output::Note(_) => continue,
             };
