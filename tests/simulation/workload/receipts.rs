@@ -229,15 +229,7 @@ impl Meter {
         let owed = numbered.filter(|(it, _)| it.wants_receipt && it.is_answered && !it.is_rejected);
         let owed = BTreeMap::from_iter(owed.map(|(it, number)| (it.id.as_str(), number)));
         let mut missing = BTreeSet::from_iter(owed.values().copied());
-        let topic = in_path(&format!("$events/receipts/{}", self.name));
-        let request = Request::new("GET", format!("messages/{topic}?limit=200"));
-        let page = request.insist(world).await;
-        ensure!(
-            page["next"].is_null(),
-            "{} has too many receipts",
-            self.name
-        );
-        for event in page["messages"].as_array().expect("a page") {
+        for event in self.events(world).await {
             let receipt: Value = serde_json::from_str(event["payload"].as_str().expect("text"))?;
             let Some(number) = receipt["id"].as_str().and_then(|it| owed.get(it)) else {
                 bail!("{} has not acknowledged {receipt}", self.name);
@@ -250,5 +242,20 @@ impl Meter {
             missing.remove(number);
         }
         Ok(missing)
+    }
+
+    /// All pages of its receipts in history.
+    async fn events(&self, world: &World) -> Vec<Value> {
+        let topic = in_path(&format!("$events/receipts/{}", self.name));
+        let (mut all, mut query) = (Vec::new(), String::new());
+        loop {
+            let request = Request::new("GET", format!("messages/{topic}{query}"));
+            let page = request.insist(world).await;
+            all.extend_from_slice(page["messages"].as_array().expect("a page"));
+            match page["next"].as_str() {
+                Some(next) => query = format!("?before={next}"),
+                None => return all,
+            }
+        }
     }
 }
