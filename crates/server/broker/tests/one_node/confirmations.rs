@@ -62,7 +62,8 @@ async fn only_a_superuser_gets_receipts_and_only_for_queued_messages() {
     let mut kept = command("door");
     kept.retain = true;
     for unsuitable in [kept, command("direct/door")] {
-        assert!(verdict(&mut backend, unsuitable).await.is_error());
+        let reason = verdict(&mut backend, unsuitable).await;
+        assert_eq!(reason, ReasonCode::ImplementationSpecificError);
     }
     device.hears_nothing().await;
     let will = Will {
