@@ -9,11 +9,13 @@ import type { Cursors } from './cursors.js';
 import { ChatError } from './errors.js';
 import { byteLength, type Link, type Publication } from './link.js';
 import type { MarkOptions, Outbox, Outgoing, Sending } from './outbox.js';
+import { FIELD, hasField, privateAfter } from './private.js';
 import {
   DELETES,
   EDITS,
   type Entry,
   later,
+  type ListPage,
   type Marks,
   MENTIONS_MAX,
   type PageRequest,
@@ -23,6 +25,7 @@ import {
   REACTS_OFF,
   REACTS_TO,
   REPLIES_TO,
+  type Row,
   toEntry,
 } from './protocol.js';
 import type { Member } from './roster.js';
@@ -88,7 +91,8 @@ export interface Chat {
   readonly members: State<readonly Member[]>;
   readonly status: State<ChatStatus>;
   send(payload: Payload, options?: SendOptions): Promise<Sending>;
-  edit(id: string, payload: Payload): Promise<Sending>;
+  /** `mentions` replaces those of the message. Without it, the original's apply. */
+  edit(id: string, payload: Payload, options?: Pick<SendOptions, 'mentions'>): Promise<Sending>;
   delete(id: string): Promise<Sending>;
   /** Adds the user's reaction, or with `false` takes it back. */
   react(id: string, emoji: string, isOn?: boolean): Promise<Sending>;
@@ -106,6 +110,11 @@ export interface Chat {
    * takes up to 512 bytes. Of two devices, the one that reaches the broker last wins.
    */
   setPrivate(text: string | null): void;
+  /**
+   * Treats the row's `private` as a JSON object, and sets one field of it, or with null removes it.
+   * The other fields keep the values that they have at the broker when the change is sent.
+   */
+  setPrivateField(name: string, value: string | number | boolean | null): void;
   /**
    * Hides the messages that this device knows of, and all before them, on every device of this
    * user. It cannot be undone.
@@ -183,16 +192,24 @@ export class ChatHandle implements Chat {
 
   async send(payload: Payload, options?: SendOptions): Promise<Sending> {
     const { replyTo, properties = {}, mentions = [], expiresIn } = options ?? {};
-    checkSendOptions(properties, expiresIn, mentions);
+    checkSendOptions(properties, expiresIn);
     return this.enqueue(
       payload,
       { ...properties, ...(replyTo && { [REPLIES_TO]: checked(replyTo) }) },
-      { expiresIn, mentions: [...mentions] },
+      { expiresIn, mentions: checkedMentions(mentions) },
     );
   }
 
-  async edit(id: string, payload: Payload): Promise<Sending> {
-    return this.enqueue(payload, { [EDITS]: checked(id) });
+  async edit(
+    id: string,
+    payload: Payload,
+    options?: Pick<SendOptions, 'mentions'>,
+  ): Promise<Sending> {
+    const mentions =
+      options?.mentions === undefined ? undefined : checkedMentions(options.mentions);
+    // An edit without any mention would keep those of the original.
+    if (mentions?.length === 0) mentions.push('');
+    return this.enqueue(payload, { [EDITS]: checked(id) }, { mentions });
   }
 
   async delete(id: string): Promise<Sending> {
@@ -250,6 +267,23 @@ export class ChatHandle implements Chat {
       );
     }
     this.host.outbox.mark(this.topic, { private: text || null });
+  }
+
+  setPrivateField(name: string, value: string | number | boolean | null): void {
+    const marks = { [FIELD + name]: value };
+    const isScalar =
+      value === null || Number.isFinite(value) || ['string', 'boolean'].includes(typeof value);
+    const isValid =
+      typeof name === 'string' &&
+      isScalar &&
+      byteLength(privateAfter(this.#copy?.summary.private, marks) ?? '') <= PRIVATE_BYTES_MAX;
+    if (!isValid) {
+      throw new ChatError(
+        'bad_request',
+        `setPrivateField takes a name, and a string, a number, a boolean or null. All fields must fit into ${PRIVATE_BYTES_MAX} bytes of JSON`,
+      );
+    }
+    this.host.outbox.mark(this.topic, marks);
   }
 
   typing(): void {
@@ -312,9 +346,10 @@ export class ChatHandle implements Chat {
   /** Rejects only if the connection ends. */
   async sendMarks(link: Link, marks: Marks, options: MarkOptions): Promise<void> {
     const copy = this.#copy;
-    const rows = copy?.rows;
     try {
-      const { read } = await link.request<Marks>(`$chats/${this.topic}`, marks, {
+      const sent = hasField(marks) ? await this.#toWholeText(link, marks, options) : marks;
+      const rows = copy?.rows;
+      const { read } = await link.request<Marks>(`$chats/${this.topic}`, sent, {
         ...this.#priority,
         isMarker: !!marks.read,
         ...options,
@@ -323,7 +358,7 @@ export class ChatHandle implements Chat {
       copy?.takeMarker(read);
       // A row that has arrived meanwhile may have a later change by another device. If it is older
       // than this change, the next list corrects it.
-      if (copy?.rows === rows) copy?.takeSettings(marks);
+      if (copy?.rows === rows) copy?.takeSettings(sent);
       this.#refusedMark = undefined;
       if (!marks.read) this.host.refresh();
     } catch (error) {
@@ -336,6 +371,23 @@ export class ChatHandle implements Chat {
         this.host.refresh();
       }
     }
+  }
+
+  /** The copy may lack the latest change of another device, so this asks the broker for the row. */
+  async #toWholeText(link: Link, marks: Marks, { onDelay }: MarkOptions): Promise<Marks> {
+    const since = this.host.cache.sync;
+    let row: Pick<Row, 'private'> | undefined;
+    let after: string | undefined;
+    do {
+      const page = await link.request<ListPage>(
+        '$chats/',
+        { count_max: 1, since, after },
+        { onDelay },
+      );
+      row = page.chats.find(({ topic }) => topic === this.topic);
+      after = page.next ?? undefined;
+    } while (!row && after);
+    return { private: privateAfter((row ?? this.#copy?.data)?.private, marks) };
   }
 
   get #copy(): Copy | undefined {
@@ -388,11 +440,7 @@ export class ChatHandle implements Chat {
   }
 }
 
-function checkSendOptions(
-  properties: Properties,
-  expiresIn: number | undefined,
-  mentions: readonly string[],
-): void {
+function checkSendOptions(properties: Properties, expiresIn: number | undefined): void {
   const pairs = Object.entries(properties ?? {});
   const isValidPair = ([name, value]: [string, unknown]): boolean =>
     isMqttString(name) && isMqttString(value) && !isReserved(name);
@@ -410,11 +458,13 @@ function checkSendOptions(
   if (!isExpiryValid) {
     throw new ChatError('bad_request', 'expiresIn must be a positive whole number of seconds');
   }
-  const areMentionsValid =
+}
+
+function checkedMentions(mentions: readonly string[]): string[] {
+  const isValid =
     Array.isArray(mentions) && mentions.length <= MENTIONS_MAX && mentions.every(isMqttString);
-  if (!areMentionsValid) {
-    throw new ChatError('bad_request', `mentions takes up to ${MENTIONS_MAX} strings`);
-  }
+  if (isValid) return [...mentions];
+  throw new ChatError('bad_request', `mentions takes up to ${MENTIONS_MAX} strings`);
 }
 
 export const noMemberOf = (topic: string): ChatError =>

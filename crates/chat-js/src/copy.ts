@@ -1,6 +1,7 @@
 // A device's copy of one chat: its row of the list, and one unbroken range of its history. It says
 // which page it needs next, and has no I/O and no clock.
 
+import { privateAfter } from './private.js';
 import {
   EDITS,
   type Entry,
@@ -63,6 +64,11 @@ export interface ChatSummary {
   readonly unread: number;
   /** How many of those mention the user. */
   readonly mentions: number;
+  /**
+   * The sender of each of those mentions, once its message is loaded. Use it to ignore the mentions
+   * of blocked users.
+   */
+  readonly mentionedBy: readonly (string | undefined)[];
   /** Whether there may be more than `unread`. */
   readonly more: boolean;
   /** The marker: the user has read all messages up to this id. */
@@ -208,6 +214,7 @@ export class Copy {
       newest: toMessages(this.uncleared(newest))[0],
       unread,
       mentions,
+      mentionedBy: mentions > 0 ? this.#mentioners(this.entries) : [],
       more,
       read,
       mayPublish: publish,
@@ -327,13 +334,15 @@ export class Copy {
     data.range ??= { entries: [entry], cursor: entry.id, older: entry.id };
     data.latest = entry.id;
     this.#replaceNewest(merge(data.newest, [entry]));
-    data.isUncertain ||= isRemoval(entry) && data.unread > 0;
+    // An edit may change the mentions of an unread message.
+    const editsUnread = (entry.properties[EDITS] ?? '') > data.read;
+    data.isUncertain ||= (isRemoval(entry) || editsUnread) && data.unread > 0;
     if (this.#isUnread(entry)) {
       data.more ||= data.unread === COUNT_MAX;
       // The oldest of the counted messages drops out, and may have been a mention.
       data.isUncertain ||= data.more && !!data.mentions;
       data.unread = Math.min(data.unread + 1, COUNT_MAX);
-      data.mentions = (data.mentions ?? 0) + this.#countMentions([entry]);
+      data.mentions = (data.mentions ?? 0) + this.#mentioners([entry]).length;
     }
     this.#settle();
   }
@@ -377,8 +386,8 @@ export class Copy {
 
   #settingsAfter(marks: Marks): Pick<ChatSummary, 'mutedUntil' | 'private'> {
     const { data } = this;
-    const { muted_until_ms: mutedUntil = data.mutedUntil, private: text = data.private } = marks;
-    return { mutedUntil: mutedUntil || undefined, private: text || undefined };
+    const { muted_until_ms: mutedUntil = data.mutedUntil } = marks;
+    return { mutedUntil: mutedUntil || undefined, private: privateAfter(data.private, marks) };
   }
 
   #extend(request: PageRequest, page: Page): void {
@@ -511,8 +520,13 @@ export class Copy {
     return isVisible(entry) && entry.id > this.data.read && entry.sender !== this.user;
   }
 
-  #countMentions(entries: readonly Entry[]): number {
-    return entries.filter((entry) => entry.mentions?.includes(this.user)).length;
+  /** The senders of the counted unread messages that mention the user. */
+  #mentioners(entries: readonly Entry[]): (string | undefined)[] {
+    const versions = entries.filter((entry) => this.#isUnread(entry) || EDITS in entry.properties);
+    return toMessages(versions)
+      .slice(-COUNT_MAX)
+      .filter(({ mentions }) => mentions.includes(this.user))
+      .map(({ sender }) => sender);
   }
 
   uncleared(entries: readonly Entry[]): Entry[] {
@@ -546,7 +560,7 @@ export class Copy {
     // A page can be ahead of the live messages, which must not count again.
     data.latest = later(data.latest, range.entries.at(-1)?.id);
     data.unread = Math.min(unread.length, COUNT_MAX);
-    data.mentions = this.#countMentions(unread.slice(-COUNT_MAX));
+    data.mentions = this.#mentioners(range.entries).length;
     data.more = !reachesMarker || exceedsCount;
     data.isUncertain = false;
     if (isComplete || hasNewest) data.newest = newest;

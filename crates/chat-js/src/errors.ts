@@ -5,6 +5,7 @@
 export type ErrorCode =
   | 'bad_request'
   | 'closed'
+  | 'connection_limit'
   | 'logged_out'
   | 'no_history'
   | 'not_authorized'

@@ -330,7 +330,10 @@ export class Link {
     if (reasonCode !== 0) {
       const reason = properties.reasonString ?? explainRefusal(reasonCode);
       const message = `${url} refused the connection with ${hex(reasonCode)}: ${reason}`;
-      this.close(new ChatError(connectionErrorCode(reasonCode), message));
+      const isFull = reasonCode === QUOTA_EXCEEDED;
+      this.close(
+        new ChatError(isFull ? 'connection_limit' : connectionErrorCode(reasonCode), message),
+      );
     } else if (!WANTED.every((name) => granted.includes(name))) {
       const message = `${url} sends no message ids or senders: it must be MagpieMQ with data format 6`;
       this.close(new ChatError('not_enabled', message));
@@ -406,6 +409,7 @@ const connectionErrorCode = (reasonCode: number): ErrorCode =>
 /** Explains a CONNACK that has no reason string. */
 function explainRefusal(reasonCode: number): string {
   if (reasonCode === BANNED) return 'banned';
+  if (reasonCode === QUOTA_EXCEEDED) return 'too many sessions';
   return NOT_AUTHORIZED.includes(reasonCode) ? 'check the user and the token' : 'not available now';
 }
 

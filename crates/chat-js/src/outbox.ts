@@ -2,10 +2,12 @@
 // sent, and published once.
 //
 // Each chat has queues for its messages, its private text, and its other marks. A client owns its
-// records under a lock, and adopts those of another client when that one's lock is free.
+// records under a lock, and adopts those of another client when that one's lock is free. Until then,
+// it lets that client's older items go first.
 
 import { ChatError, type ErrorCode, toChatError } from './errors.js';
 import type { Link, Publication, RequestOptions } from './link.js';
+import { hasField } from './private.js';
 import {
   DELETES,
   EDITS,
@@ -24,6 +26,11 @@ import { listenersOf, throwIfAborted } from './time.js';
 import { ownProperties } from './timeline.js';
 
 const OUTBOX_MAX = 1000;
+/**
+ * How long an item waits for an older one of another tab, which may be frozen. It exceeds the
+ * longest wait before a tab connects again.
+ */
+const TURN_WITHIN_MS = 30_000;
 
 export interface Outgoing {
   readonly key: string;
@@ -112,6 +119,8 @@ export class Outbox {
   #connection?: { link: Link; busy: Set<string> };
   /** The queues that have had to wait for a retry. */
   readonly #delayed = new Set<string>();
+  /** For each queue, the key of another tab's item that it no longer waits for. */
+  readonly #overtaken = new Map<string, string>();
 
   constructor(environment: Environment) {
     this.#environment = environment;
@@ -364,6 +373,12 @@ export class Outbox {
       this.#changed(item);
     };
     try {
+      const needsTurn = this.#claims.size > 0 && !earlier && !item.marks?.read;
+      if (needsTurn) {
+        await this.#awaitTurn(link, item, onDelay);
+        // This outbox may have adopted the older items meanwhile.
+        if (!link.isOpen || !this.#firsts.includes(item)) return;
+      }
       if (item.marks) {
         const isObsolete = (): boolean => this.#isObsolete(item);
         await this.#environment.sendMarks(link, topic, item.marks, { onDelay, isObsolete });
@@ -399,6 +414,29 @@ export class Outbox {
       this.#promises.get(key)?.reject(failure);
     }
     this.#saveLater(item);
+  }
+
+  /** Waits while other tabs are sending older items of the same queue. */
+  async #awaitTurn(link: Link, item: Item, onDelay: () => void): Promise<void> {
+    for (let key = await this.#oldestAhead(item); key; key = await this.#oldestAhead(item)) {
+      const deadline = Date.now() + TURN_WITHIN_MS;
+      await link.retry(async () => {
+        if ((await this.#oldestAhead(item)) !== key) return;
+        if (Date.now() < deadline) throw new ChatError('unavailable', 'another tab goes first');
+        this.#overtaken.set(queueOf(item), key);
+      }, onDelay);
+    }
+  }
+
+  /** The key of the oldest item that precedes this one in another tab, unless that has stalled. */
+  async #oldestAhead(item: Item): Promise<string | undefined> {
+    const { store, prefix } = this.#environment;
+    const queue = queueOf(item);
+    const [oldest] = [...(await store.load(prefix))]
+      .flatMap(([name, other]) => (name.startsWith(this.#owner) ? [] : (other as Item)))
+      .filter((other) => other.time < item.time && !other.error && queueOf(other) === queue)
+      .sort((a, b) => a.time - b.time);
+    return oldest?.key === this.#overtaken.get(queue) ? undefined : oldest?.key;
   }
 
   #remove(item: Item, outcome: ChatError | string | undefined): void {
@@ -477,7 +515,7 @@ export class Outbox {
 function queueOf({ topic, marks }: Item): string {
   if (!marks) return topic;
   // A broker that is short of memory delays a private text, which must not delay the markers.
-  return 'private' in marks ? `$private/${topic}` : `$chats/${topic}`;
+  return 'private' in marks || hasField(marks) ? `$private/${topic}` : `$chats/${topic}`;
 }
 
 function kindOf(properties: Properties): Outgoing['kind'] {

@@ -87,6 +87,8 @@ export interface Marks {
   clear?: string;
   muted_until_ms?: number | null;
   private?: string | null;
+  /** Only on the device: one field of `private`, which is sent as a whole text. */
+  [field: `private.${string}`]: string | number | boolean | null;
 }
 
 export interface WatchedMember {

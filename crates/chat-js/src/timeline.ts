@@ -37,7 +37,7 @@ export interface Message {
    * chance.
    */
   readonly base64?: string;
-  /** The users whom the sender has mentioned. */
+  /** The users whom the sender has mentioned: in the latest edit if that says so, or originally. */
   readonly mentions: readonly string[];
   readonly edited: boolean;
   /** The id of the message that this one answers. */
@@ -162,8 +162,10 @@ export function toMessages(entries: readonly Entry[], reactionsFrom = ''): Messa
     }
   }
   return entries.filter(isVisible).map((entry) => {
-    const { id, sender, time, mentions = [], properties } = entry;
-    const { text, base64 } = edits.get(id) ?? entry;
+    const { id, sender, time, properties } = entry;
+    const version = edits.get(id) ?? entry;
+    const { text, base64 } = version;
+    const { mentions = [] } = version.mentions?.length ? version : entry;
     return {
       id,
       key: properties[KEY],
@@ -171,7 +173,8 @@ export function toMessages(entries: readonly Entry[], reactionsFrom = ''): Messa
       time,
       text,
       base64,
-      mentions,
+      // An edit removes all mentions with an empty name.
+      mentions: mentions.filter(Boolean),
       edited: edits.has(id),
       replyTo: properties[REPLIES_TO],
       reactions: [...(reactions.get(id) ?? [])]

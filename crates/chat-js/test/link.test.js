@@ -87,6 +87,18 @@ test('a temporary refusal that arrives with the DISCONNECT is retried', async (c
   assert.equal(await (await client.chat('chat/1').send('hi')).published, ID);
 });
 
+test('a connection beyond a limit of sessions has its own error, and is tried again', async (context) => {
+  CONNACK.reasonCode = 0x97;
+  try {
+    const [client] = await start(context);
+    await eventually(() => assert.equal(client.status.get().error?.code, 'connection_limit'));
+    CONNACK.reasonCode = 0;
+    await eventually(() => assert.equal(client.status.get().state, 'online'));
+  } finally {
+    CONNACK.reasonCode = 0;
+  }
+});
+
 test('a message for which the broker closes the connection fails, and blocks no other', async (context) => {
   const [client] = await start(context, [{ cmd: 'disconnect', reasonCode: 0x95 }], [ACCEPTED]);
   const [first, second] = await Promise.all(

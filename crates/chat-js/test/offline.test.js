@@ -79,6 +79,9 @@ test('what would close the connection is refused', async (context) => {
   for (const options of wrong) {
     await assert.rejects(chat.send('hi', options), { code: 'bad_request' });
   }
+  await assert.rejects(chat.edit('0'.repeat(20), 'hi', { mentions: 'ben' }), {
+    code: 'bad_request',
+  });
   for (const sent of [chat.delete(undefined), chat.react('👍', '0'.repeat(20))]) {
     await assert.rejects(sent, { code: 'bad_request', message: /not a message id/ });
   }
@@ -90,6 +93,9 @@ test('a private text has at most 512 bytes', async (context) => {
   chat.setPrivate('é'.repeat(256));
   for (const wrong of ['é'.repeat(257), undefined, {}]) {
     assert.throws(() => chat.setPrivate(wrong), { code: 'bad_request' });
+  }
+  for (const wrong of [['a', 'é'.repeat(256)], ['a'], ['a', NaN], ['a', {}], [1, true]]) {
+    assert.throws(() => chat.setPrivateField(...wrong), { code: 'bad_request' });
   }
 });
 

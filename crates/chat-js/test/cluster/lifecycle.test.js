@@ -35,6 +35,48 @@ test("an idle tab sends a killed tab's message and marker", async () => {
   assert.equal(count(idle, 'connect'), 1);
 });
 
+/** Two offline tabs write the texts in turn. */
+async function writeInTwoTabs(user, written) {
+  const [first, chat] = await member(user);
+  const [second] = await member(user, chat.topic, { store: first.store });
+  const tabs = [first, second];
+  await Promise.all(tabs.map((tab) => tab.offline()));
+  for (const [index, text] of written.entries()) {
+    const { client } = tabs[index % 2];
+    await client.chat(chat.topic).send(text);
+    await becomes(() => Date.now() > client.outbox.get().at(-1).time, true);
+  }
+  return tabs;
+}
+
+test('two tabs that have written offline keep their order', async () => {
+  const [first, second] = await writeInTwoTabs('turns', numbers(6));
+  await second.online();
+  await first.online();
+  await becomes(() => payloads('chat/turns'), numbers(6));
+});
+
+test('a tab that waits for another one sends its messages first if that is closed', async () => {
+  const [first, second] = await writeInTwoTabs('heir', numbers(4));
+  await second.online();
+  first.kill();
+  await becomes(() => payloads('chat/heir'), numbers(4));
+});
+
+test('a frozen tab delays no other chat, and is overtaken in its own', async (context) => {
+  await cluster.join('chat/elsewhere', ['frozen']);
+  const [first, second] = await writeInTwoTabs('frozen', numbers(4));
+  first.freeze();
+  await second.online();
+  await (
+    await second.client.chat('chat/elsewhere').send('at once')
+  ).published;
+  assert.deepEqual(await payloads('chat/frozen'), []);
+  const { now } = Date;
+  context.mock.method(Date, 'now', () => now() + 30_000);
+  await becomes(() => payloads('chat/frozen'), ['1', '3']);
+});
+
 test('an open chat keeps its messages while it catches up, or replaces them at once', async () => {
   await publish('chat/reader', numbers(50));
   const [device, chat] = await member('reader');

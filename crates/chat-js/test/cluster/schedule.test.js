@@ -434,8 +434,9 @@ class Schedule {
       `/users/${encodeURIComponent(user)}/chats?count_max=99`,
     );
     assert.deepEqual(
-      client.chats.get().map(({ newest, more, ...row }) => ({
+      client.chats.get().map(({ newest, more, mentionedBy, ...row }) => ({
         ...row,
+        senders: mentionedBy.length,
         id: newest?.id,
         text: newest?.text,
         more: more && row.unread < 99,
@@ -447,6 +448,7 @@ class Schedule {
           ?.payload,
         unread: row.unread,
         mentions: row.mentions,
+        senders: row.mentions,
         more: false,
         read: row.read,
         mutedUntil: row.muted_until_ms ?? undefined,
