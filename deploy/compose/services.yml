@@ -125,7 +125,8 @@ services:
     environment:
       MQTT_INSIDE: "1883"
       WEBSOCKET_INSIDE: "8083"
-    volumes: ["./haproxy.cfg:/etc/haproxy/haproxy.cfg:ro"]
+      VANISHED_NODES_SCRIPT: /etc/haproxy/vanished-nodes.lua
+    volumes: ["./haproxy.cfg:/etc/haproxy/haproxy.cfg:ro", "./vanished-nodes.lua:/etc/haproxy/vanished-nodes.lua:ro"]
     ports: ["127.0.0.1:${HTTP_PORT:-9883}:9883"]
 
   # The value of MAGPIE_ALLOW_ANONYMOUS selects one of these two, because Compose 1 has no conditions.
@@ -152,4 +153,5 @@ services:
     entrypoint: [sh, -c, "find /mounted -type f ! -perm -o=r -exec chmod a+rX {} + || true"]
     volumes:
       - ./haproxy.cfg:/mounted/haproxy.cfg
+      - ./vanished-nodes.lua:/mounted/vanished-nodes.lua
       - ./node:/mounted/node

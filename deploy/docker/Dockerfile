@@ -30,6 +30,7 @@ RUN cargo build --locked --profile "${PROFILE}" --package magpie-cli --bin magpi
 COPY proto proto
 COPY crates crates
 COPY deploy/monitoring/alerts.yml deploy/monitoring/
+COPY deploy/compose/vanished-nodes.lua deploy/compose/
 # For `magpie --version`, since the context has no git: --build-arg MAGPIE_COMMIT="$(git rev-parse --short=10 HEAD)"
 # A new value repeats every RUN below it.
 ARG MAGPIE_COMMIT

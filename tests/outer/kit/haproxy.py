@@ -3,17 +3,21 @@
 import asyncio
 import contextlib
 import csv
+import os
 import re
+import signal
 import subprocess
 from collections.abc import Iterator
+from pathlib import Path
 
 from kit import ROOT
 from kit.cluster import Cluster, Node
 from kit.ports import can_connect, free_ports
-from kit.programs import running
+from kit.programs import Program, running
 from report import wait_until
 
 HAPROXY_CONFIGURATION = ROOT / "deploy/compose/haproxy.cfg"
+VANISHED_NODES = HAPROXY_CONFIGURATION.with_name("vanished-nodes.lua")
 # The parts of that configuration that matter without containers, and without the PROXY protocol.
 MQTT_ONLY = """
 defaults
@@ -43,6 +47,18 @@ def balancing(cluster: Cluster, ports: list[int]) -> Iterator[int]:
         yield port
 
 
+@contextlib.contextmanager
+def reloadable(configuration: Path, port: int) -> Iterator[Program]:
+    """Runs HAProxy as its service does, so that SIGUSR2 reloads it."""
+    with running(["haproxy", "-W", "-db", "-f", configuration], configuration.with_suffix(".log"), start_new_session=True) as haproxy:
+        try:
+            haproxy.wait_until("HAProxy listens", lambda: can_connect(port))
+            yield haproxy
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(haproxy.process.pid, signal.SIGKILL)
+
+
 class Balancer:
     """HAProxy. Only the addresses differ from the configuration `text`, by default the shipped one."""
 
@@ -59,8 +75,9 @@ class Balancer:
             text = text.replace(f"bind {address}", f"bind 127.0.0.1:{self.port + offset}")
         configuration = self.log.with_suffix(".cfg")
         configuration.write_text(f"{text}\nglobal\n    stats socket {self.socket}\n")
+        environment = os.environ | {"VANISHED_NODES_SCRIPT": str(VANISHED_NODES)}
         with self.log.open("w") as log:
-            process = stack.enter_context(subprocess.Popen(["haproxy", "-db", "-f", configuration], stdout=log, stderr=log))
+            process = stack.enter_context(subprocess.Popen(["haproxy", "-db", "-f", configuration], stdout=log, stderr=log, env=environment))
         stack.callback(process.kill)
         wait_until("HAProxy listens", 30, lambda: can_connect(self.http))
 

@@ -10,12 +10,14 @@ const HTTPS_PORT: u16 = 9443;
 /// HAProxy's port for the API. It differs from the nodes' port, so both can run on one machine.
 const BALANCED_HTTPS_PORT: u16 = 9444;
 const ALERTS: &str = include_str!("../../../../deploy/monitoring/alerts.yml");
+const VANISHED_NODES: &str = include_str!("../../../../deploy/compose/vanished-nodes.lua");
 
 /// The file of [`Plan::server_ca`] must have been added.
 pub(super) fn add_to(files: &mut Files, plan: &Plan) {
     for (path, text) in configurations(plan) {
         files.add(path, Mode::Public, text);
     }
+    files.add("haproxy/vanished-nodes.lua", Mode::Public, VANISHED_NODES);
     files.add("prometheus/magpie-alerts.yml", Mode::Public, ALERTS);
     if let Some(name) = plan.server_ca() {
         let ca = files.text(name).to_owned();
@@ -82,22 +84,21 @@ fn haproxy(plan: &Plan) -> String {
             format!(":{port}")
         }
     };
+    let send_proxy = if plan.proxy_protocol {
+        " send-proxy-v2"
+    } else {
+        ""
+    };
     template::fill(
         include_str!("templates/haproxy.cfg"),
         &[
             ("MQTTS_BIND", &bind(8883)),
             ("HTTPS_BIND", &bind(BALANCED_HTTPS_PORT)),
             (
-                "SEND_PROXY",
-                if plan.proxy_protocol {
-                    " send-proxy-v2"
-                } else {
-                    ""
-                },
-            ),
-            (
                 "MQTTS_SERVERS",
-                &servers(plan.mqtts_port(), &|host| format!(" track ready/{host}")),
+                &servers(plan.mqtts_port(), &|host| {
+                    format!("{send_proxy} track ready/{host}")
+                }),
             ),
             ("HTTPS_SERVERS", &servers(HTTPS_PORT, &|_| String::new())),
         ],
