@@ -80,7 +80,7 @@ def site(magpie: Path) -> Iterator[Site]:
     site.shell(f"{create.replace('-days 90', '-days 3').split('issue node1')[0]}\nissue short serverAuth DNS:localhost")
     site.shell(manual.blocks(GUIDE, "sh", "Revoke certificates")[0])
     (listeners,) = manual.blocks(GUIDE, "toml", "Give each listener its own policy")
-    for port, name in ((8884, "devices"), (8085, "browsers")):
+    for port, name in ((8885, "devices"), (8085, "browsers")):
         listeners = listeners.replace(f"0.0.0.0:{port}", f"127.0.0.1:{site.ports[name]}")
     (home / "magpie.toml").write_text(f"""
 tls_cert = "/etc/magpie/node1.pem"

@@ -6,6 +6,7 @@ It needs HAProxy and OpenSSL.
 import contextlib
 import random
 import re
+import shutil
 import socket
 import ssl
 from collections.abc import Iterator
@@ -17,7 +18,7 @@ import pytest
 import packets
 from kit import manual, programs
 from kit.cluster import CALM, Cluster, free_ports
-from kit.ports import can_connect
+from kit.haproxy import VANISHED_NODES, reloadable
 from report import wait_until
 
 pytestmark = pytest.mark.default
@@ -39,6 +40,8 @@ class Device:
     ca: str = "ca"
     # With these, the device has only TLS 1.2.
     ciphers: str = ""
+    # The part of the subject before the device's own name.
+    parent: str = ""
 
 
 DEVICES = [
@@ -50,6 +53,9 @@ DEVICES = [
     Device("cbc", "CBC ciphers", ciphers="ECDHE-ECDSA-AES128-SHA256:ECDHE-ECDSA-AES128-SHA"),
 ]
 STRANGER = Device("stranger", "", ca="other-ca")
+IN_A_DIRECTORY = Device("meter-17", "", parent="/CN=Computers")
+# All certificates of a CA have different serial numbers, but those of two CAs may be equal.
+STOLEN, SAME_SERIAL = Device("stolen", ""), Device("same-serial", "", ca="ca-521")
 
 
 @dataclass(frozen=True)
@@ -57,6 +63,7 @@ class Site:
     cluster: Cluster
     direct_port: int
     proxy_port: int
+    haproxy: programs.Program
 
     def log(self) -> str:
         return self.cluster.nodes[0].log.read_text()
@@ -80,20 +87,21 @@ class Site:
 
 
 def issue_certificates(home: Path) -> None:
-    def request(name: str, curve: str, *arguments: str) -> None:
+    def request(name: str, curve: str, *arguments: str, parent: str = "") -> None:
         key = ("-newkey", "ec", "-pkeyopt", f"ec_paramgen_curve:{curve}", "-nodes", "-keyout", f"{name}.key")
-        programs.run(["openssl", "req", *key, "-subj", f"/CN={name}", *arguments], cwd=home)
+        programs.run(["openssl", "req", *key, "-subj", f"{parent}/CN={name}", *arguments], cwd=home)
 
     request("ca-521", "secp521r1", "-x509", "-out", "ca-521.pem")
     request("other-ca", "prime256v1", "-x509", "-out", "other-ca.pem")
     (home / "devices-ca.pem").write_text((home / "ca.pem").read_text() + (home / "ca-521.pem").read_text())
     (home / "server-with-key.pem").write_text((home / "server.pem").read_text() + (home / "server.key").read_text())
-    for device in [*DEVICES, STRANGER]:
-        request(device.name, device.curve, "-new", "-out", "device.csr")
+    for device in [*DEVICES, STRANGER, IN_A_DIRECTORY, STOLEN, SAME_SERIAL]:
+        request(device.name, device.curve, "-new", "-out", "device.csr", parent=device.parent)
         (home / "extensions").write_text(device.extensions)
         signer = ("-CA", f"{device.ca}.pem", "-CAkey", f"{device.ca}.key", f"-{device.digest}")
         extensions = ("-extfile", "extensions") if device.extensions else ()
-        programs.run(["openssl", "x509", "-req", "-in", "device.csr", *signer, *extensions, "-out", f"{device.name}.pem"], cwd=home)
+        serial = ("-set_serial", "0x8a1") if device in (STOLEN, SAME_SERIAL) else ()
+        programs.run(["openssl", "x509", "-req", "-in", "device.csr", *signer, *serial, *extensions, "-out", f"{device.name}.pem"], cwd=home)
 
 
 @pytest.fixture(scope="module")
@@ -109,13 +117,16 @@ def site(magpie: Path) -> Iterator[Site]:
     (home / "magpie.toml").write_text(settings.replace("0.0.0.0:1884", behind).replace("10.0.0.5", "127.0.0.1"))
     node.arguments += ["--config", str(home / "magpie.toml")]
     cluster.configure({"tls_client_ca": home / "devices-ca.pem", "auth.certificate_name": "cn"})
+    https_port = free_ports(1)
+    cluster.configure({"https_listen": f"127.0.0.1:{https_port}"})
+    shutil.copy(VANISHED_NODES, home)
+    (home / "revoked.list").touch()
     [recipe] = manual.blocks("guides/tls.md", "text", RECIPE)
     recipe = re.sub(r".*server node[23] .*\n", "", recipe).replace("/etc/haproxy", str(home))
     recipe = recipe.replace("bind :8883", f"bind 127.0.0.1:{proxy_port}").replace("node1:1884", behind)
-    (home / "haproxy.cfg").write_text(recipe.replace("port 9883", f"port {node.http}"))
-    with cluster, programs.running(["haproxy", "-db", "-f", home / "haproxy.cfg"], home / "haproxy.log") as haproxy:
-        haproxy.wait_until("HAProxy listens", lambda: can_connect(proxy_port))
-        yield Site(cluster, int(direct), proxy_port)
+    (home / "haproxy.cfg").write_text(recipe.replace("node1:9443", f"127.0.0.1:{https_port}"))
+    with cluster, reloadable(home / "haproxy.cfg", proxy_port) as haproxy:
+        yield Site(cluster, int(direct), proxy_port, haproxy)
 
 
 @pytest.mark.parametrize("device", DEVICES, ids=lambda it: it.name)
@@ -132,9 +143,38 @@ def test_the_recipe_accepts_the_device_under_its_name(site: Site, device: Device
     assert (client["user"], client["authenticated_by"]) == (device.name, "certificate")
 
 
-def test_the_recipe_refuses_a_certificate_of_another_ca(site: Site) -> None:
+@pytest.mark.parametrize("device", [STRANGER, IN_A_DIRECTORY], ids=["another CA", "two Common Names"])
+def test_the_recipe_refuses_a_certificate(site: Site, device: Device) -> None:
     with pytest.raises((ssl.SSLError, packets.Closed)):
-        site.connect(STRANGER, site.proxy_port)
+        site.connect(device, site.proxy_port)
+
+
+@pytest.mark.long
+def test_an_outdated_list_disconnects_the_revoked_device_and_locks_out_no_other(site: Site) -> None:
+    home = site.cluster.home
+    [script] = manual.blocks("guides/tls.md", "bash", RECIPE)
+    script = script.replace("/etc/haproxy", str(home)).replace("systemctl reload haproxy", f"kill -USR2 {site.haproxy.process.pid}; echo reloaded")
+    (home / "index").touch()
+    (home / "ca.cnf").write_text("[ca]\ndefault_ca = own\n[own]\ndatabase = index\ndefault_md = sha256\n")
+
+    def load_list(ca: str, code: int = 0) -> str:
+        dates = "-crl_lastupdate 20200101000000Z -crl_nextupdate 20200201000000Z"
+        programs.run(f"openssl ca -config ca.cnf -cert {ca}.pem -keyfile {ca}.key -gencrl {dates} -out devices.crl".split(), cwd=home)
+        done = programs.run(["bash", "-c", script], code=code)
+        return done.stdout + done.stderr
+
+    with contextlib.closing(site.connect(STOLEN, site.proxy_port)) as thief:
+        assert load_list("ca") == "", "a list without new revocations disconnects all devices"
+        programs.run(["openssl", "ca", "-config", "ca.cnf", "-cert", "ca.pem", "-keyfile", "ca.key", "-revoke", "stolen.pem"], cwd=home)
+        assert load_list("ca") == "reloaded\n"
+        # The Keep Alive would close the connection only after 90 s.
+        with pytest.raises(packets.Closed):
+            thief.take(60)
+    assert "signed by a CA in devices-ca.pem" in load_list("other-ca", code=1)
+    with pytest.raises((ssl.SSLError, packets.Closed)):
+        site.connect(STOLEN, site.proxy_port)
+    for device in [*DEVICES, SAME_SERIAL]:
+        site.connect(device, site.proxy_port).close()
 
 
 def client_hello(name: bytes, version: ssl.TLSVersion) -> bytes:
