@@ -7,6 +7,10 @@ use ppp::{HeaderResult, PartialResult, v1, v2};
 /// The longest accepted header. A version 1 header has at most 107 bytes; the size of a version 2 header depends on its optional fields.
 pub const HEADER_BYTES_MAX: usize = 2048;
 
+/// The number of bytes that tell a header from MQTT, HTTP and TLS.
+pub const SIGNATURE_BYTES: usize = 6;
+const SIGNATURES: [&[u8; SIGNATURE_BYTES]; 2] = [b"PROXY ", b"\r\n\r\n\0\r"];
+
 const VERSION_1_BYTES_MAX: usize = 107;
 
 /// Flags of the field `PP2_TYPE_SSL`: the client uses TLS, and has presented a certificate on this connection or on an earlier one of its TLS session.
@@ -27,6 +31,14 @@ pub struct ProxyHeader {
     pub verified_name: Option<String>,
     /// The size of the header. The client's bytes follow it.
     pub length: usize,
+}
+
+/// Whether `bytes` begin like a header. Returns `None` while they are too few to decide.
+#[must_use]
+pub fn begins(bytes: &[u8]) -> Option<bool> {
+    let first = &bytes[..bytes.len().min(SIGNATURE_BYTES)];
+    let is_possible = SIGNATURES.iter().any(|it| it.starts_with(first));
+    (!is_possible || first.len() == SIGNATURE_BYTES).then_some(is_possible)
 }
 
 /// Parses the header at the start of `bytes`. Returns `None` while it is incomplete.
@@ -114,6 +126,8 @@ mod tests {
     fn check(header: &[u8], client: Option<&str>) {
         for cut in 0..header.len() {
             assert_eq!(parse(&header[..cut]), Ok(None), "{cut}");
+            let is_decided = cut >= SIGNATURE_BYTES;
+            assert_eq!(begins(&header[..cut]), is_decided.then_some(true), "{cut}");
         }
         let mut bytes = header.to_vec();
         bytes.extend_from_slice(b"\x10\x0c");

@@ -1,19 +1,19 @@
 //! Recognizes a client that speaks another protocol than its listener, by its first bytes.
 
+use magpie_framing::proxy_header;
+
 use crate::peer::Transport;
 use crate::sockets::Kind;
 
 /// The number of bytes that tell the protocols apart.
-pub(super) const PREFIX_BYTES: usize = 6;
+pub(super) const PREFIX_BYTES: usize = proxy_header::SIGNATURE_BYTES;
 
 /// The log line for a connection that begins with these bytes, if they belong to a protocol that
 /// the listener will refuse.
 pub(super) fn explain(kind: Kind, bytes: &[u8]) -> Option<&'static str> {
     let has_tls = kind.transport.has_tls();
     Some(match bytes {
-        [b'P', b'R', b'O', b'X', b'Y', b' ', ..] | [b'\r', b'\n', b'\r', b'\n', 0, ..]
-            if !kind.has_proxy_header =>
-        {
+        _ if !kind.has_proxy_header && proxy_header::begins(bytes) == Some(true) => {
             "wrong protocol: the connection begins with a PROXY header, but the listener has no proxy_protocol"
         }
         // A handshake record of TLS.
