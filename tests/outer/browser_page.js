@@ -74,6 +74,9 @@ async function main([url, scope, certificate, scale]) {
     compose: async (text) => (await context.newCDPSession(page)).send('Input.imeSetComposition', { text, selectionStart: text.length, selectionEnd: text.length }),
     insert: (text) => page.keyboard.insertText(text),
     failOnce: (pattern) => page.route(pattern, (route) => route.abort(), { times: 1 }),
+    fail: (pattern) => context.route(pattern, (route) => route.abort()),
+    stopFailing: (pattern) => context.unroute(pattern),
+    forgetCookies: () => context.clearCookies(),
     dark: () => page.emulateMedia({ colorScheme: 'dark' }),
     picture: (path) => page.screenshot({ path }),
     // Puts pictures of this browser side by side, each in a frame.
@@ -91,6 +94,7 @@ async function main([url, scope, certificate, scale]) {
     errors: () => errors,
     forbidden: () => forbidden,
     click: (selector) => page.locator(selector).click(),
+    doubleClick: (selector) => page.locator(selector).dblclick(),
     tick: (label) => inside().getByLabel(label, { exact: true }).check(),
     value: (label) => inside().getByLabel(label, { exact: true }).inputValue(),
     attribute: (selector, name) => page.locator(selector).getAttribute(name),
