@@ -1,4 +1,4 @@
-# A daily backup of the cluster, of which the last seven are kept. For hourly ones, see docs/guides/backup.md#schedule-backups.
+# A full backup every week, and an incremental one every hour. It needs an API key: see docs/guides/backup.md#schedule-backups.
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -7,11 +7,13 @@ metadata:
   labels:
     app.kubernetes.io/name: magpie-backup
 spec:
-  schedule: 0 3 * * *
+  schedule: 0 * * * *
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
       backoffLimit: 4
+      # A job that hangs blocks all later ones. This must exceed the duration of a full backup.
+      activeDeadlineSeconds: 43200
       template:
         metadata:
           labels:
@@ -33,18 +35,18 @@ spec:
           containers:
             - name: backup
               image: magpiemq:local
-              # Add --no-history to leave out message history. Otherwise, size the claim below for seven copies of it.
-              args: [ctl, --http, "magpie-http:9883", backup, /backups, --keep, "7"]
+              # Add --no-history to leave out message history. Otherwise, size the claim below for three copies of it.
+              args: [ctl, --http, "magpie-http:9883", backup, /backups, --incremental, --full-every, 7d, --keep, "2"]
               env:
                 - name: MAGPIE_API_TOKEN
                   valueFrom:
                     secretKeyRef:
-                      name: magpie
-                      key: api-token
+                      name: magpie-backup
+                      key: api-key
               resources:
                 requests:
                   cpu: 100m
-                  memory: 64Mi
+                  memory: 192Mi
               securityContext:
                 allowPrivilegeEscalation: false
                 readOnlyRootFilesystem: true

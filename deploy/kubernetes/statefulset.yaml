@@ -123,6 +123,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
             terminationGracePeriodSeconds: 30
+          # Your overlay must set a memory limit: see docs/guides/kubernetes.md#memory. A default here could kill the nodes of an existing cluster.
           resources:
             requests:
               cpu: 500m

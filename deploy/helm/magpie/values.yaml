@@ -55,6 +55,8 @@ storage:
   # Claims are named PREFIX-NAME-0 and so on. It must begin with "data". A restore uses another, such as data2, to leave the old claims as they are.
   claimPrefix: data
 
+# A node plans with its memory limit. Without limits.memory, a new installation is limited to its request, and an upgrade never adds a limit.
+# See docs/guides/kubernetes.md#memory.
 resources:
   requests:
     cpu: 500m
@@ -230,6 +232,8 @@ restore:
   fromClaims: []
   # If false, fromClaims are the only sources.
   useBackup: true
+  # Refuses claims that no host can mount together. Disable it if Helm may not read PersistentVolumes.
+  checkVolumes: true
   # Leaves history in the backup, so that the first node's claim need not hold it all.
   stateOnly: false
   # After stateOnly, with the nodes running and `enabled: false`: a Job sends the history from the same source to them.

@@ -5,6 +5,7 @@ import re
 import sys
 import tempfile
 from pathlib import Path
+from typing import Any
 
 import yaml
 
@@ -17,11 +18,13 @@ PLAIN = ROOT / "deploy" / "kubernetes"
 RELEASES = ("1.27", "1.37")
 # .ci/tools installs helm and kubectl there.
 TOOLS = Path(sys.prefix) / "bin"
+# The kinds of cert-manager and the Prometheus Operator, with their groups.
+CUSTOM_KINDS = {"Certificate": "cert-manager.io", "ServiceMonitor": "monitoring.coreos.com", "PrometheusRule": "monitoring.coreos.com"}
 
 
-def kustomized(*components):
+def kustomized():
     """The objects of the plain manifests."""
-    return overlaid(yaml.safe_dump({"resources": [str(PLAIN)], "components": [str(PLAIN / component) for component in components]}))
+    return overlaid(yaml.safe_dump({"resources": [str(PLAIN)]}))
 
 
 def overlaid(kustomization):
@@ -44,6 +47,31 @@ def validate(found):
 
     for release in RELEASES:
         kubernetes_validate.validate(found, release, strict=True)
+
+
+def custom_definitions() -> list[dict[str, Any]]:
+    """Definitions of the custom kinds, without a schema."""
+    anything = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    return [{
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": f"{kind.lower()}s.{group}"},
+        "spec": {"group": group, "scope": "Namespaced", "names": {"kind": kind, "plural": f"{kind.lower()}s"},
+                 "versions": [{"name": "v1", "served": True, "storage": True, "schema": anything}]},
+    } for kind, group in CUSTOM_KINDS.items()]
+
+
+def config_text(objects: dict[tuple[str, str], Any]) -> str:
+    """The file magpie.toml of the nodes. The chart has it in an annotation of the pod, and the plain manifests in a ConfigMap."""
+    pod = node_pod(objects)
+    (volume,) = (volume for volume in pod["spec"]["volumes"] if volume["name"] == "config")
+    return files_of(volume, pod, objects)["magpie.toml"]
+
+
+def files_of(volume: dict[str, Any], pod: dict[str, Any], objects: dict[tuple[str, str], Any]) -> dict[str, str]:
+    """The files of a volume that shows a ConfigMap or the pod's annotations. Other volumes have none."""
+    if "configMap" in volume:
+        return objects["ConfigMap", volume["configMap"]["name"]]["data"]
+    fields = {f"metadata.annotations['{key}']": text for key, text in pod["metadata"].get("annotations", {}).items()}
+    return {item["path"]: fields[item["fieldRef"]["fieldPath"]] for item in volume.get("downwardAPI", {}).get("items", ())}
 
 
 def variables_of(container, pod_name, zone, secret):

@@ -35,6 +35,11 @@ newer installation. Where Helm can see an installed cluster, that keeps its name
 {{- end }}
 {{- end }}
 
+{{/* Is empty for Argo CD and `helm template`, whose lookups find nothing. Otherwise, even a list without items has fields. */}}
+{{- define "magpiemq.canLookUp" -}}
+{{ if lookup "v1" "Service" .Release.Namespace "" }}true{{ end }}
+{{- end }}
+
 {{/* A StatefulSet's selector cannot change. This one equals that of deploy/kubernetes, so that a release can adopt such an installation. */}}
 {{- define "magpiemq.selector" -}}
 app.kubernetes.io/name: {{ .Name | quote }}

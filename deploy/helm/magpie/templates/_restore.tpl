@@ -102,7 +102,48 @@ template:
           - secretRef:
               name: {{ quote . }}
         {{- end }}
-        resources: {{- toYaml $like.resources | nindent 10 }}
+        resources: {{- ternary (toYaml $backup.resources) (include "magpiemq.nodeResources" .) $restore.history | nindent 10 }}
         volumeMounts: {{- concat $mounts $backup.extraVolumeMounts | toYaml | nindent 10 }}
     volumes: {{- concat $volumes $backup.extraVolumes | toYaml | nindent 6 }}
+{{- end }}
+
+{{/*
+Takes (list CONTEXT JOB). Fails if the Job would stay Pending, because a claim is missing, or because no host can mount all its claims.
+Helm prints this template's name if it may not read the volumes, so the name is that of the value that skips the check.
+*/}}
+{{- define "magpiemq.restore.checkVolumes" -}}
+{{- $context := first . }}
+{{- $remedies := dict "data" "set another storage.claimPrefix" "backups" "set restore.useBackup to false, or restore.source to a copy in S3" }}
+{{- $claims := list }}
+{{- range (last . | fromYaml).template.spec.volumes }}
+  {{- $name := dig "persistentVolumeClaim" "claimName" "" . }}
+  {{- if $name }}
+    {{- $claim := lookup "v1" "PersistentVolumeClaim" $context.Release.Namespace $name }}
+    {{- $isSurvivor := has $name $context.Values.restore.fromClaims }}
+    {{- if and $isSurvivor (not $claim) }}
+      {{- fail (printf "restore.fromClaims names %s, but the namespace %s has no such claim" $name $context.Release.Namespace) }}
+    {{- end }}
+    {{- $remedy := get $remedies .name | default ($isSurvivor | ternary "remove it from restore.fromClaims" "remove it from backup.extraVolumes") }}
+    {{- with dig "spec" "volumeName" "" $claim }}
+      {{- $claims = append $claims (dict "name" $name "volume" . "remedy" $remedy) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- $earlier := list }}
+{{- range $claim := gt (len $claims) 1 | ternary $claims list }}
+  {{- $terms := lookup "v1" "PersistentVolume" "" $claim.volume | dig "spec" "nodeAffinity" "required" "nodeSelectorTerms" list }}
+  {{- /* Several terms are alternatives, which only the scheduler can judge. */}}
+  {{- range $rule := eq (len $terms) 1 | ternary (first $terms) dict | dig "matchExpressions" list }}
+    {{- if eq $rule.operator "In" }}
+      {{- range $earlier }}
+        {{- $together := concat .values $rule.values }}
+        {{- if and (eq .key $rule.key) (eq (len $together) (len (uniq $together))) }}
+          {{- $reason := printf "the claim %s needs %s in %v, but %s needs %v" .name .key .values $claim.name $rule.values }}
+          {{- fail (printf "no host can run the restore Job: %s. To do without %s, %s. To do without %s, %s" $reason .name .remedy $claim.name $claim.remedy) }}
+        {{- end }}
+      {{- end }}
+      {{- $earlier = append $earlier (merge (dict) $rule $claim) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
 {{- end }}

@@ -72,7 +72,9 @@ backup:
   extraEnv: []
   extraVolumes: []
   extraVolumeMounts: []
-restore: {enabled: false, source: "", at: "", cluster: "", identity: {secretName: "", key: identity}, fromClaims: [], useBackup: true, stateOnly: false, history: false, extraArgs: []}
+restore:
+  {enabled: false, source: "", at: "", cluster: "", identity: {secretName: "", key: identity},
+  fromClaims: [], useBackup: true, checkVolumes: true, stateOnly: false, history: false, extraArgs: []}
 podSecurityContext:
   {runAsNonRoot: true, runAsUser: 10001, runAsGroup: 10001, fsGroup: 10001, fsGroupChangePolicy: OnRootMismatch, seccompProfile: {type: RuntimeDefault}}
 podLabels: {}

@@ -1,6 +1,9 @@
 {{- with $ := include "magpiemq.context" . | fromJson }}
 {{- if or .Values.restore.enabled .Values.restore.history }}
-{{- $job := include "magpiemq.restoreJob" . -}}
+{{- $job := include "magpiemq.restoreJob" . }}
+{{- if and .Values.restore.checkVolumes (include "magpiemq.canLookUp" .) }}
+  {{- include "magpiemq.restore.checkVolumes" (list . $job) }}
+{{- end }}
 apiVersion: batch/v1
 kind: Job
 metadata:

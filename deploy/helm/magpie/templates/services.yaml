@@ -64,6 +64,10 @@ metadata:
   name: {{ $name }}-nodes
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "magpiemq.labels" . | nindent 4 }}
+  {{- if include "magpiemq.hasDefaultLimit" . }}
+  annotations:
+    magpiemq/default-memory-limit: "true"
+  {{- end }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true

@@ -17,8 +17,8 @@ spec:
   template:
     metadata:
       labels: {{- merge (include "magpiemq.selector" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
-      # The checksum triggers a rolling restart when the settings change.
-      annotations: {{- merge (dict "checksum/config" (include "magpiemq.config" . | sha256sum)) .Values.podAnnotations | toYaml | nindent 8 }}
+      # Each pod has its own copy of the settings. A shared ConfigMap would give a wrong setting to old pods too, at their next restart.
+      annotations: {{- merge (dict "magpiemq/config" (printf "%s\n" (include "magpiemq.config" .))) .Values.podAnnotations | toYaml | nindent 8 }}
     spec:
       {{- include "magpiemq.pod" . | nindent 6 }}
       # Limits the wait of the preStop hook. The shutdown itself takes seconds.
@@ -155,7 +155,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
             terminationGracePeriodSeconds: 30
-          resources: {{- toYaml .Values.resources | nindent 12 }}
+          resources: {{- include "magpiemq.nodeResources" . | nindent 12 }}
           volumeMounts:
             - name: {{ .Values.storage.claimPrefix }}
               mountPath: /var/lib/magpie
@@ -173,8 +173,11 @@ spec:
             {{- end }}
       volumes:
         - name: config
-          configMap:
-            name: {{ quote $name }}
+          downwardAPI:
+            items:
+              - path: magpie.toml
+                fieldRef:
+                  fieldPath: metadata.annotations['magpiemq/config']
         {{- range $volume, $secret := $secrets }}
         {{- if $secret }}
         - name: {{ $volume }}

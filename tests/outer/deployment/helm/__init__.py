@@ -3,5 +3,5 @@
 The suite also runs a backup and a restore in IPv6 pods without a kubelet, compares the backup schedules of all kinds of installation, and runs
 `deploy/release/publish` with mocks. It needs root, `ip`, Helm, `kubectl`, `docker-compose`, `promtool`, `age` and OpenSSL, but no Docker daemon.
 
-With --long, Helm 3 and 4 also install and upgrade the chart against the servers of Kubernetes, which `micromamba` installs.
+With --long, Helm 3 and 4 also install and upgrade the chart against the servers of Kubernetes, which `micromamba` installs. The suite `kubernetes` has real pods.
 """

@@ -17,7 +17,7 @@ from kit.programs import output, output_or_none
 from report import Failure, check
 
 CHART = ROOT / "deploy" / "helm" / "magpie"
-FIRST_COMMIT = "42aecb3bda5b7de6660151e7cf2770d33903c4b2"
+COMMITS = {"0.4.0": "42aecb3bda5b7de6660151e7cf2770d33903c4b2", "0.7.0": "92c806f6ceff56e0d2872d0c70bd57b089344f75"}
 # The only required value, set as in the plain manifests.
 IMAGE = ["--set", "image.repository=magpiemq"]
 
@@ -45,15 +45,15 @@ def scratch():
 
 
 @functools.cache
-def first_chart():
-    """Chart 0.4.0, from the history of the repository. Skips the test in a shallow clone that lacks it."""
+def released_chart(version):
+    """That chart, from the history of the repository. Skips the test in a shallow clone that lacks it."""
     shallow = output(["git", "rev-parse", "--is-shallow-repository"], 30, cwd=ROOT).strip() == "true"
-    if shallow and output_or_none(["git", "-C", str(ROOT), "cat-file", "-e", FIRST_COMMIT]) is None:
-        pytest.skip("this shallow clone does not have chart 0.4.0")
-    archive = str(scratch() / "0.4.0.tar")
-    output(["git", "archive", "--output", archive, FIRST_COMMIT, "deploy/helm", "deploy/monitoring"], 60, cwd=ROOT)
+    if shallow and output_or_none(["git", "-C", str(ROOT), "cat-file", "-e", COMMITS[version]]) is None:
+        pytest.skip(f"this shallow clone does not have chart {version}")
+    archive = str(scratch() / f"{version}.tar")
+    output(["git", "archive", "--prefix", f"{version}/", "--output", archive, COMMITS[version], "deploy/helm", "deploy/monitoring"], 60, cwd=ROOT)
     output(["tar", "--extract", "--file", archive], 60, cwd=scratch())
-    return scratch() / "deploy" / "helm" / "magpie"
+    return scratch() / version / "deploy" / "helm" / "magpie"
 
 
 @contextlib.contextmanager

@@ -1,4 +1,4 @@
-"""Runs rendered pods without Kubernetes or an image, under their restrictions. Needs root.
+"""Runs rendered pods without Kubernetes or an image, under their restrictions. Needs root. Unlike the suite `kubernetes`, it has IPv6.
 
 A pod has its own network namespace, user and variables, and no capabilities. Its root is read-only, with the host's /usr and the image's
 files. Only its mounts are writable. Claims are directories, and /etc/hosts stands in for the Services, which all lead to the first node.
@@ -12,7 +12,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from deployment.manifests import node_pod, of_kind, variables_of
+from deployment.manifests import files_of, node_pod, of_kind, variables_of
 from kit import ROOT
 from kit.programs import output, run
 from report import check, wait_until
@@ -117,7 +117,7 @@ class Kubelet:
         for mount in container.get("volumeMounts", ()):
             volume = volumes.get(mount["name"]) or {"persistentVolumeClaim": {"claimName": f"{mount['name']}-magpie-{number}"}}
             (root / mount["mountPath"][1:]).mkdir(parents=True, exist_ok=True)
-            mounts.append((self.volume(volume, security["fsGroup"]), mount["mountPath"], mount.get("readOnly") or "persistentVolumeClaim" not in volume))
+            mounts.append((self.volume(volume, pod, security["fsGroup"]), mount["mountPath"], mount.get("readOnly") or "persistentVolumeClaim" not in volume))
         steps = [["mount", "--bind", "-o", "ro" if read_only else "rw", source, f"{root}{target}"] for source, target, read_only in [(root, "", True), *mounts]]
         steps.append(["mount", "-t", "proc", "proc", root / "proc"])
         steps.append(["exec", "chroot", root, "setpriv", f"--reuid={security['runAsUser']}", f"--regid={security['runAsGroup']}", f"--groups={security['fsGroup']}",
@@ -144,7 +144,7 @@ class Kubelet:
         is_dual = service["spec"].get("ipFamilyPolicy", "").endswith("DualStack")
         return self.families if is_dual else service["spec"].get("ipFamilies", self.families[:1])
 
-    def volume(self, volume, group):
+    def volume(self, volume, pod, group):
         if "persistentVolumeClaim" in volume:
             directory = self.claim(volume["persistentVolumeClaim"]["claimName"])
             check(directory.exists(), f"the pod waits for the claim {directory.name}")
@@ -153,7 +153,7 @@ class Kubelet:
             return directory
         directory = Path(tempfile.mkdtemp(dir=self.home))
         directory.chmod(0o755)
-        files = self.secrets[volume["secret"]["secretName"]] if "secret" in volume else self.objects["ConfigMap", volume["configMap"]["name"]]["data"]
+        files = self.secrets[volume["secret"]["secretName"]] if "secret" in volume else files_of(volume, pod, self.objects)
         for file, text in files.items():
             (directory / file).write_text(text)
         return directory

@@ -6,7 +6,7 @@ import tempfile
 import tomllib
 from pathlib import Path
 
-from deployment.manifests import node_pod, of_kind, variables_of
+from deployment.manifests import config_text, files_of, node_pod, of_kind, variables_of
 from kit import ROOT
 from kit.programs import output
 from report import check
@@ -15,8 +15,7 @@ SECRET = "a secret of 32 characters or more"
 
 
 def config_of(objects):
-    (config_map,) = of_kind(objects, "ConfigMap")
-    return tomllib.loads(config_map["data"]["magpie.toml"])
+    return tomllib.loads(config_text(objects))
 
 
 def check_config(magpie, objects, *flags):
@@ -36,9 +35,8 @@ def check_config(magpie, objects, *flags):
         for mount in container["volumeMounts"]:
             directory, volume = Path(rooted(mount["mountPath"])), volumes.get(mount["name"], {})
             directory.mkdir(parents=True)
-            if "configMap" in volume:
-                for file, text in objects["ConfigMap", volume["configMap"]["name"]]["data"].items():
-                    (directory / file).write_text(rooted(text))
+            for file, text in files_of(volume, node_pod(objects), objects).items():
+                (directory / file).write_text(rooted(text))
             if "secret" in volume:
                 fill_secret(directory, certificates.get(volume["secret"]["secretName"], {"dnsNames": [host], "usages": ["server auth", "client auth"]}))
         defaults = Path(root) / "defaults.toml"

@@ -7,7 +7,7 @@ import pytest
 import yaml
 
 from deployment.helm.application import IMAGE, application
-from deployment.helm.chart import CHART, example, first_chart, refused, rendered, value_sets
+from deployment.helm.chart import CHART, example, refused, released_chart, rendered, value_sets
 from deployment.helm.settings import config_of
 from deployment.manifests import backup_pod, by_name, node_pod, of_kind
 from kit.programs import output
@@ -64,14 +64,14 @@ def test_the_names_and_selectors_of_the_first_chart_stay(tmp_path):
     def fixed(objects):
         (stateful_set,) = of_kind(objects, "StatefulSet")
         immutable = [stateful_set["spec"][field] for field in ("serviceName", "podManagementPolicy", "volumeClaimTemplates")]
-        return {name: selectors(found) for name, found in objects.items()}, immutable, config_of(objects)
+        return {name: selectors(found) for name, found in objects.items() if name[0] != "ConfigMap"}, immutable, config_of(objects)
 
     for name, values in value_sets().items():
-        assert fixed(rendered(values)) == fixed(rendered(values, first_chart())), f"{name}: names, selectors or settings have changed"
+        assert fixed(rendered(values)) == fixed(rendered(values, released_chart("0.4.0"))), f"{name}: names, selectors or settings have changed"
     for values in ({"magpie": IMAGE}, {"broker": IMAGE}, {"magpie": IMAGE | {"fullnameOverride": "mqtt"}}):
-        new, old = (fixed(render(values, chart, own_objects=False)) for chart in (CHART, first_chart()))
+        new, old = (fixed(render(values, chart, own_objects=False)) for chart in (CHART, released_chart("0.4.0")))
         assert new == old, f"{values}: names, selectors or settings have changed"
     # This is what `helm upgrade --reuse-values` renders.
     reusing = shutil.copytree(CHART, tmp_path / "reusing")
-    shutil.copy(first_chart() / "values.yaml", reusing)
+    shutil.copy(released_chart("0.4.0") / "values.yaml", reusing)
     assert rendered("{}", reusing) == rendered(), "the defaults of chart 0.4.0 render other objects"

@@ -8,9 +8,9 @@ import re
 import pytest
 
 from deployment.helm.application import IMAGE, application
-from deployment.helm.chart import CHART, example, first_chart, helm, manual, refused, value_sets
+from deployment.helm.chart import CHART, example, helm, manual, refused, released_chart, value_sets
 from deployment.helm.control_plane import ControlPlane
-from deployment.manifests import kustomized
+from deployment.manifests import custom_definitions, kustomized
 from kit.programs import from_conda, output
 from report import Failure, wait_until
 
@@ -18,7 +18,6 @@ pytestmark = [pytest.mark.default, pytest.mark.long, pytest.mark.timeout(900)]
 
 # The zones are unequal, so an even spread of pods is no accident.
 HOSTS = {f"host-{zone}{number}": zone for zone, count in {"a": 6, "b": 2, "c": 2}.items() for number in range(count)}
-CUSTOM_RESOURCES = {"Certificate": "cert-manager.io", "ServiceMonitor": "monitoring.coreos.com", "PrometheusRule": "monitoring.coreos.com"}
 NUMBERS = itertools.count()
 
 
@@ -41,18 +40,13 @@ def namespace(plane, binary):
 
 
 def prepare(plane):
-    """Creates hosts, and definitions without a schema for the kinds of cert-manager and the Prometheus Operator."""
+    """Creates hosts, and the kinds of cert-manager and the Prometheus Operator."""
     capacity = {"cpu": "1000", "memory": "1000Gi", "pods": "1000"}
     plane.apply({
         "apiVersion": "v1", "kind": "Node", "status": {"capacity": capacity, "allocatable": capacity},
         "metadata": {"name": host, "labels": {"kubernetes.io/hostname": host, "kubernetes.io/os": "linux", "topology.kubernetes.io/zone": zone}},
     } for host, zone in HOSTS.items())
-    anything = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
-    plane.apply({
-        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": f"{kind.lower()}s.{group}"},
-        "spec": {"group": group, "scope": "Namespaced", "names": {"kind": kind, "plural": f"{kind.lower()}s"},
-                 "versions": [{"name": "v1", "served": True, "storage": True, "schema": anything}]},
-    } for kind, group in CUSTOM_RESOURCES.items())
+    plane.apply(custom_definitions())
     plane.kubectl("wait", "--for=condition=Established", "customresourcedefinitions", "--all")
 
 
@@ -99,6 +93,9 @@ class Namespace:
         except Failure as error:
             raise Failure(f"{error}\n{self.kubectl('get', 'events')}") from error
         return hosts
+
+    def memory_limit(self) -> str | None:
+        return self.get("statefulset", "magpie")["spec"]["template"]["spec"]["containers"][0]["resources"].get("limits", {}).get("memory")
 
     def identities(self, kinds):
         return {(found["kind"], found["metadata"]["name"]): found["metadata"]["uid"] for found in self.get(kinds)}
@@ -155,6 +152,31 @@ def test_upgrades_a_rollback_and_a_reinstallation_keep_the_secret_and_the_claims
     assert namespace.get("secret", "magpie") == secret, "the Secret has changed"
 
 
+def test_only_a_new_cluster_gets_a_memory_limit(plane, binary):
+    def check_limit(expected, values="{}", *flags):
+        warns = "WARNING: The nodes have no memory limit" in namespace.deploy(values, *flags)
+        assert (namespace.memory_limit(), warns) == (expected, expected is None), f"after {values} {flags}"
+
+    namespace = Namespace(plane, binary)
+    check_limit("1Gi")
+    namespace.hosts("magpie", 3)
+    namespace.kubectl(*documented("kubectl delete statefulset magpie --cascade"))
+    check_limit("3Gi", "resources: {requests: {memory: 3Gi}}")
+    check_limit("16Gi", "resources: {limits: {memory: 16Gi}}")
+    # The request of 1 GiB may now be too little.
+    check_limit(None)
+    namespace.helm("uninstall", "magpie")
+    check_limit(None)
+
+    namespace = Namespace(plane, binary)
+    namespace.deploy(chart=released_chart("0.7.0"))
+    for flags in (["--reuse-values"], []):
+        check_limit(None, "{}", *flags)
+
+    namespace = Namespace(plane, binary)
+    assert "WARNING" not in namespace.deploy("settings: {memory_max: 4GiB}") and namespace.memory_limit() is None, "a limit undercuts memory_max"
+
+
 def test_the_volume_size_changes_without_a_restart(namespace):
     """As docs/guides/kubernetes.md describes it, apart from the claims, which need a storage driver."""
     namespace.deploy()
@@ -177,11 +199,12 @@ def test_a_release_adopts_the_plain_manifests(namespace):
     flags = documented("helm install magpie deploy/helm/magpie -f values.yaml --take-ownership")[5:]
     namespace.deploy("{}", *(flags[:-1] if namespace.helm_version == "3" else flags))
     assert namespace.identities(kinds) == before, "objects were replaced or added"
-    namespace.deploy("{replicas: 4, image: {tag: newer}}")
+    namespace.deploy("{replicas: 4, image: {tag: newer}, backup: {schedule: 5 * * * *}}")
     pod = namespace.get("statefulset", "magpie")["spec"]["template"]["spec"]
-    assert (pod["containers"][0]["image"], pod["volumes"][0]["configMap"]["name"]) == ("magpiemq:newer", "magpie"), f"the pods are {pod}"
+    assert (pod["containers"][0]["image"], set(pod["volumes"][0])) == ("magpiemq:newer", {"name", "downwardAPI"}), f"the pods are {pod}"
+    assert namespace.memory_limit() is None, "the adoption adds a memory limit"
     assert namespace.get("service", "magpie")["spec"]["type"] == "LoadBalancer", "clients have lost their load balancer"
-    assert namespace.get("cronjob", "magpie-backup")["spec"]["schedule"] == "0 * * * *", "the release has not taken over the CronJob"
+    assert namespace.get("cronjob", "magpie-backup")["spec"]["schedule"] == "5 * * * *", "the release has not taken over the CronJob"
 
 
 def test_two_releases_share_a_namespace(namespace):
@@ -198,7 +221,7 @@ def test_two_releases_share_a_namespace(namespace):
 def test_a_release_of_the_first_chart_upgrades(namespace):
     """With --reuse-values, Helm passes the old chart's defaults instead of the new one's."""
     kinds = "statefulsets,services,cronjobs,persistentvolumeclaims,networkpolicies,poddisruptionbudgets"
-    namespace.deploy("replicas: 4", chart=first_chart())
+    namespace.deploy("replicas: 4", chart=released_chart("0.4.0"))
     namespace.hosts("magpie", 4)
     before = namespace.identities(kinds)
     for values, *flags in (("{}", "--reuse-values"), ("{replicas: 4, ipFamilyPolicy: PreferDualStack}",)):
@@ -214,7 +237,7 @@ def test_an_installed_dependency_keeps_its_name(namespace):
         return sorted(name for _, name in namespace.identities("statefulsets"))
 
     enabled = IMAGE | {"enabled": True}
-    deploy({"magpie": IMAGE}, first_chart())
+    deploy({"magpie": IMAGE}, released_chart("0.4.0"))
     namespace.hosts("chat", 3)
     before = namespace.identities("statefulsets,services,persistentvolumeclaims")
     for values in (IMAGE, enabled):

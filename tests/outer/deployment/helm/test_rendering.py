@@ -1,5 +1,6 @@
 """The objects that the chart renders, checked without a cluster."""
 
+import copy
 import difflib
 import json
 import re
@@ -12,14 +13,13 @@ import yaml
 from deployment.helm.chart import CHART, example, helm, refused, rendered, value_sets
 from deployment.helm.mocks import mocking
 from deployment.helm.settings import check_config, config_of
-from deployment.manifests import backup_pod, kustomized, node_pod, of_kind, validate
+from deployment.manifests import CUSTOM_KINDS, backup_pod, kustomized, node_pod, of_kind, validate
 from kit import ROOT
 from kit.programs import run
 from report import Failure
 
 pytestmark = pytest.mark.default
 
-CUSTOM_KINDS = ("Certificate", "ServiceMonitor", "PrometheusRule")
 # Values, and a part of the message that refuses them.
 REFUSED = {
     "replica: 3": "replica",
@@ -108,20 +108,19 @@ def test_the_schema_has_the_keys_of_the_values():
 
 
 def test_the_defaults_equal_the_plain_manifests():
-    """Apart from Helm's own metadata, and from how each tool restarts the pods when the settings change."""
+    """Apart from Helm's own metadata, and from how each tool gives every pod its own settings."""
     def normalized(objects):
-        text = re.sub(r'"magpie-[a-z0-9]{10}"', '"magpie"', json.dumps(list(objects.values())))
-        found = sorted(json.loads(text), key=lambda one: (one["kind"], one["metadata"]["name"]))
+        found = [copy.deepcopy(objects[name]) for name in sorted(objects) if name[0] != "ConfigMap"]
         for one in found:
             one["metadata"] = {"name": one["metadata"]["name"]}
-            if one["kind"] == "ConfigMap":
-                one["data"] = {file: tomllib.loads(text) for file, text in one["data"].items()}
             if one["kind"] == "StatefulSet":
-                one["spec"]["template"]["metadata"].get("annotations", {}).pop("checksum/config", None)
-                one["spec"]["template"]["metadata"].setdefault("annotations", {})
-        return yaml.safe_dump(found).splitlines()
+                pod = one["spec"]["template"]
+                pod["metadata"].setdefault("annotations", {}).pop("magpiemq/config", None)
+                pod["spec"]["volumes"][0] = {"name": pod["spec"]["volumes"][0]["name"], "settings": config_of(objects)}
+        # JSON has no anchors.
+        return yaml.safe_dump(json.loads(json.dumps(found))).splitlines()
 
-    plain, chart = normalized(kustomized("hourly-backups")), normalized(rendered("image: {tag: local}"))
+    plain, chart = normalized(kustomized()), normalized(rendered("image: {tag: local}"))
     assert plain == chart, "\n".join(difflib.unified_diff(plain, chart, "deploy/kubernetes", "deploy/helm", lineterm=""))
 
 
@@ -210,7 +209,11 @@ def test_an_upgrade_regenerates_and_restarts_nothing_needlessly(tmp_path):
     before = node_pod(rendered())
     assert node_pod(rendered("{replicas: 5, backup: {enabled: false}, loadBalancer: {enabled: true}}")) == before, "scaling restarts the nodes"
     assert not of_kind(rendered("backup: {enabled: false}"), "CronJob"), "backups cannot be disabled"
-    assert node_pod(rendered("settings: {log_level: debug}")) != before, "a new setting restarts no node"
+    changed = rendered("settings: {log_level: debug}")
+    assert [kind for (kind, name), found in changed.items() if found != rendered()[kind, name]] == ["StatefulSet"], "a new setting reaches old pods"
+    assert node_pod(changed) != before, "a new setting restarts no node"
+    # Argo CD renders every upgrade like this.
+    assert "limits" not in before["spec"]["containers"][0]["resources"], "a cluster that Helm cannot see gets a limit"
     newer = shutil.copytree(CHART, tmp_path / "magpie")
     (newer / "Chart.yaml").write_text(re.sub(r"(?m)^version: .*", "version: 999.0.0", (CHART / "Chart.yaml").read_text()))
     specs = [rendered("{}", chart)["StatefulSet", "magpie"]["spec"] for chart in (CHART, newer)]

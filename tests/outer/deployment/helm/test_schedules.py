@@ -1,4 +1,4 @@
-"""The backup schedules of the chart, the plain manifests, the Debian package and Compose."""
+"""The backup schedules of the chart, the Debian package and Compose. test_rendering.py checks that the plain manifests equal the chart."""
 
 import hashlib
 import os
@@ -12,7 +12,7 @@ import yaml
 
 from deployment.helm.chart import rendered, value_sets
 from deployment.helm.mocks import mocking
-from deployment.manifests import backup_pod, kustomized
+from deployment.manifests import backup_pod
 from kit import ROOT
 from kit.cluster import Cluster
 from kit.programs import output, run
@@ -56,12 +56,7 @@ def compose_service(dot_env=""):
 
 
 def test_existing_installations_keep_their_daily_backups():
-    """Applying the manifests again, or upgrading the package, leaves the daily backups as they are."""
-    objects = kustomized()
-    (container,) = backup_pod(objects)["spec"]["containers"]
-    assert objects["CronJob", "magpie-backup"]["spec"]["schedule"] == "0 3 * * *" and container["args"][-3:] == ["/backups", "--keep", "7"], \
-        "the plain manifests have another schedule"
-    assert container["env"][0]["valueFrom"]["secretKeyRef"] == {"name": "magpie", "key": "api-token"}, "the plain manifests need a new Secret"
+    """Upgrading the package leaves the daily backups as they are."""
     assert assignments(DEBIAN / "magpie-backup.timer")["OnCalendar"] == "03:00", "the daily timer has another schedule"
     assert assignments(DEBIAN / "magpie-backup.service")["ExecStart"].endswith("/var/backups/magpie --keep ${BACKUPS_KEPT} $BACKUP_OPTIONS"), \
         "the daily service has another command"

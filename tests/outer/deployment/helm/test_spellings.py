@@ -9,7 +9,7 @@ import yaml
 
 from deployment.helm.chart import CHART, rendered, value_sets
 from deployment.helm.settings import check_config, config_of
-from deployment.manifests import backup_pod, node_pod
+from deployment.manifests import backup_pod, config_text, node_pod
 from kit.programs import output
 
 pytestmark = pytest.mark.default
@@ -111,6 +111,6 @@ def test_every_setting_can_be_quoted(magpie):
     assert effective(check_config(magpie, rendered(json.dumps({"settings": scalars})), "--print")) == scalars, "quotes change a setting"
     durations = re.findall(r'(?m)^([\w.]+) = "\d+(?:ms|s|m|h|days?|months?|years?)\b', printed)
     assert len(durations) > 20, f"only these durations were found: {durations}"
-    text = rendered(json.dumps({"settings": dict.fromkeys(durations, "0")}))["ConfigMap", "magpie"]["data"]["magpie.toml"]
+    text = config_text(rendered(json.dumps({"settings": dict.fromkeys(durations, "0")})))
     assert tomllib.loads(text)["tcp_keepalive"] == "0" and " = 0" not in text, f"add these durations to _config.tpl: {re.findall(r'(.*) = 0', text)}"
     print(f"{len(scalars)} numbers and booleans, {len(durations)} durations")

@@ -29,7 +29,7 @@ def test_kubernetes_knows_every_field_of_the_manifests():
     shown = re.search(r"```yaml\n(# kustomization.yaml\n.*?)```", (ROOT / "docs" / "guides" / "kubernetes.md").read_text(), re.DOTALL)[1]
     changed = list(overlaid(shown).values())
     version = output([ROOT / "deploy/release/version"]).strip()
-    for change in (f"registry.example/magpiemq:{version}", "LoadBalancer", "100Gi", "--incremental"):
+    for change in (f"registry.example/magpiemq:{version}", "LoadBalancer", "100Gi", "'limits': {'memory': '2Gi'}"):
         assert change in str(changed), f"the overlay does not bring {change}"
     for manifest in [*kustomized().values(), *changed]:
         validate(manifest)
