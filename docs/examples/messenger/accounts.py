@@ -10,7 +10,7 @@ import jobs
 import limits
 from broker import Json
 from flask import Blueprint, abort, session
-from web import db, field, given, me
+from web import db, field, given, me, user_of
 from werkzeug.security import check_password_hash, generate_password_hash
 
 NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,31}")
@@ -67,7 +67,14 @@ def begin_login(name: str) -> Json:
         db().execute(f"DELETE FROM logins WHERE id IN ({oldest})", [name, limits.LOGINS_MAX])
     session.update(user=name, login=login)
     session.permanent = True
-    return {"user": name}
+    return {"user": name, "login": login}
+
+
+@routes.get("/api/logins/<login>")
+def check_login(login: str) -> Json:
+    """Tells a device whose cookie has expired whether it must delete its copy of the chats. Without the cookie's signature, the id grants nothing."""
+    user_of(login)
+    return {}
 
 
 @routes.post("/api/token")
@@ -106,6 +113,11 @@ def log_out_others() -> Json:
         db().execute("DELETE FROM logins WHERE user = ? AND id != ?", [user, session["login"]])
         jobs.add(db(), jobs.log_out, user)
     return {}
+
+
+@routes.get("/api/logins/others")
+def check_others() -> Json:
+    return {"are_ending": jobs.is_pending(db(), jobs.log_out, me())}
 
 
 @routes.delete("/api/users/me")

@@ -3,6 +3,7 @@
 import json
 import secrets
 import time
+from urllib.parse import quote
 
 import broker
 import jobs
@@ -50,8 +51,27 @@ def add_members(group: int) -> Json:
 
 @routes.delete("/api/chats/<chat>/members/me")
 def leave(chat: str) -> Json:
-    broker.call("POST", "/memberships", {"remove": [{"user": me(), "filter": f"chat/{chat}"}]})
+    """A user stays a member of a one-to-one chat while the other has an account, or that user's messages would reach nobody."""
+    user, pair = me(), permissions.pair_of(chat)
+    if chat in broker.chats_of(user):
+        if pair and all(permissions.has_account(db(), one) for one in pair):
+            clear_and_hide(user, chat)
+            return {}
+        with db():
+            db().execute("INSERT OR IGNORE INTO departures VALUES (?, ?)", [user, chat])
+    remove(chat, {user})
     return {}
+
+
+def clear_and_hide(user: str, chat: str) -> None:
+    """The user's devices leave a `deleted` chat out of the list while it has no message."""
+    topic = quote(f"chat/{chat}", safe="")
+    upto = broker.call("GET", f"/messages/{topic}?limit=1")["upto"]
+    broker.call("PUT", f"/users/{user}/chats/{topic}", {"clear": upto, "private": json.dumps({"deleted": True})})
+
+
+def remove(chat: str, users: set[str]) -> None:
+    broker.call("POST", "/memberships", {"remove": [{"user": user, "filter": f"chat/{chat}"} for user in users]})
 
 
 def require_member(chat: str) -> None:
@@ -72,14 +92,19 @@ def join(chat: str, users: set[str]) -> None:
         if len(added) >= limits.INVITATIONS_OF_ONE_USER_MAX:
             abort(409, f"you have added {user} to too many chats: ask another member to do it")
     granted = {user: options for user in users if (options := permissions.options(db(), user, chat))}
-    common = {"filter": f"chat/{chat}", "if": "absent", "history": "all", "data": data}
+    common = {"filter": f"chat/{chat}", "if": "absent", "data": data}
+    memberships = [{"user": user, "history": permissions.history(db(), user, chat), **common, **options} for user, options in granted.items()]
     # If this process dies, or the broker does not respond, the job runs after the request has ended.
     with db():
         jobs.add(db(), jobs.finish_join, chat, json.dumps(granted), due=time.time() + 2 * broker.RETRY_S)
-    result = broker.call("POST", "/memberships", {"add": [{"user": user, **common, **options} for user, options in granted.items()]})
+    result = broker.call("POST", "/memberships", {"add": memberships})
     with db():
         jobs.add(db(), jobs.finish_join, chat, json.dumps(granted))
     if result["warning"]:
         current_app.logger.warning("%s", result["warning"])
     for one in result["refused"]:
-        abort(409, f"{one['user']}: {one['error']}")
+        current_app.logger.warning("%s cannot join chat/%s: %s", one["user"], chat, one["error"])
+        # A one-to-one chat needs both of its users.
+        if permissions.pair_of(chat):
+            remove(chat, users)
+        abort(409, f"{one['user']} cannot join any more chats")

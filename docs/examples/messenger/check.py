@@ -27,7 +27,8 @@ def check_message() -> dict[str, str]:
     is_delete = any(name == "magpie-deletes" for name, _ in message["user_properties"])
     is_text = "payload" in message and (0 if is_delete else 1) <= len(message["payload"]) <= TEXT_MAX
     if not is_text:
-        return {"result": "deny", "reason": f"a message is a text of 1 to {TEXT_MAX:,} characters"}
+        # The page shows only the reasons that begin with "rule: ", because the broker's own are not meant for users.
+        return {"result": "deny", "reason": f"rule: a message is a text of 1 to {TEXT_MAX:,} characters"}
     return {"result": "allow"}
 
 

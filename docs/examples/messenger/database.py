@@ -16,13 +16,15 @@ CREATE TABLE IF NOT EXISTS clients (id TEXT PRIMARY KEY, user TEXT NOT NULL REFE
 CREATE INDEX IF NOT EXISTS clients_of_user ON clients (user);
 CREATE INDEX IF NOT EXISTS clients_of_login ON clients (login);
 CREATE TABLE IF NOT EXISTS groups (id INTEGER PRIMARY KEY, name TEXT NOT NULL);
+-- The chats that a user has left at some time.
+CREATE TABLE IF NOT EXISTS departures (user TEXT REFERENCES users ON DELETE CASCADE, chat TEXT, PRIMARY KEY (user, chat));
 
 CREATE TABLE IF NOT EXISTS blocks (user TEXT REFERENCES users ON DELETE CASCADE, blocked TEXT, PRIMARY KEY (user, blocked));
 CREATE TABLE IF NOT EXISTS silences (user TEXT REFERENCES users ON DELETE CASCADE, chat TEXT, PRIMARY KEY (user, chat));
 CREATE TABLE IF NOT EXISTS reports (
     number INTEGER PRIMARY KEY AUTOINCREMENT, reporter TEXT NOT NULL, reason TEXT NOT NULL,
     chat TEXT NOT NULL, message TEXT NOT NULL, sender TEXT, texts TEXT NOT NULL, has_all_versions INTEGER NOT NULL,
-    UNIQUE (reporter, message)
+    UNIQUE (reporter, message, reason, texts)
 );
 CREATE TABLE IF NOT EXISTS jobs (
     number INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT NOT NULL, arguments TEXT NOT NULL, due REAL NOT NULL DEFAULT 0, error TEXT,

@@ -48,9 +48,13 @@ def log_out(db: Connection, user: str) -> None:
 def erase_user(db: Connection, user: str) -> None:
     """The tokens go first, because an erasure does not cover later messages. The next job holds the user's chats, which the broker will forget."""
     revoke_tokens(user)
-    topics = [f"chat/{chat}" for chat in broker.chats_of(user)]
+    chats = broker.chats_of(user)
     with db:
-        add(db, finish_erasure, user, *topics)
+        # Nobody would get further messages in the user's one-to-one chats, so these are closed.
+        for chat in chats:
+            for other in set(permissions.pair_of(chat)) - {user}:
+                add(db, update_membership, other, chat)
+        add(db, finish_erasure, user, *(f"chat/{chat}" for chat in chats))
 
 
 def finish_erasure(db: Connection, user: str, *topics: str) -> None:
@@ -103,6 +107,10 @@ JOBS: dict[str, Job] = {job.__name__: job for job in (log_out, erase_user, finis
 def add(db: Connection, job: Job, *arguments: str, due: float = 0) -> None:
     """Replaces an equal job, so a user who repeats a request cannot fill the queue. The caller commits."""
     db.execute("INSERT OR REPLACE INTO jobs (name, arguments, due) VALUES (?, ?, ?)", [job.__name__, json.dumps(arguments), due])
+
+
+def is_pending(db: Connection, job: Job, *arguments: str) -> bool:
+    return bool(db.execute("SELECT 1 FROM jobs WHERE name = ? AND arguments = ?", [job.__name__, json.dumps(arguments)]).fetchone())
 
 
 def run() -> None:

@@ -24,6 +24,8 @@ KEEP_S = 86_400
 # A notification can be withdrawn for this long after it was sent.
 SENT_KEEP_S = 30 * 86_400
 RETRY_S_MAX = 600
+# A badge may count messages that are read or deleted before their own push event, which nothing reports. This exceeds the delay of such an event.
+RECOUNT_AFTER_S = 10
 # `POST /unread` takes up to 1,000 users.
 SENDING_MAX = 1000
 
@@ -112,6 +114,9 @@ class Courier:
             else:
                 self.db.execute("UPDATE push_addresses SET badge = ?, failures = 0 WHERE address = ?", [badge if status == 200 else None, address])
                 self.db.execute("DELETE FROM notifications WHERE number = ?", [row["number"]])
+            was_sent = status == 200 and (json.loads(row["content"]) or badge != row["badge"])
+            if was_sent and badge:
+                add(self.db, row["user"], "recount", {}, delay_s=RECOUNT_AFTER_S)
             if status == 200 and row["sender"]:
                 replaced = "DELETE FROM sent WHERE address = ? AND topic = ? AND sender = ? AND message != ?"
                 self.db.execute(replaced, [address, row["subject"], row["sender"], row["message"]])

@@ -31,9 +31,10 @@ def report(chat: str) -> Json:
     versions, is_complete = versions_of(topic, original)
     kept = {one["id"]: one.get("payload") for one in (*versions[:VERSIONS_PER_END], *versions[-VERSIONS_PER_END:], seen)}
     texts = json.dumps([text for _, text in sorted(kept.items())], ensure_ascii=False)
+    # A repeated request changes nothing. Another reason, or a new edit, makes a further report.
     with db():
         db().execute(
-            "INSERT OR REPLACE INTO reports (reporter, reason, chat, message, sender, texts, has_all_versions) VALUES (?, ?, ?, ?, ?, ?, ?)",
+            "INSERT OR IGNORE INTO reports (reporter, reason, chat, message, sender, texts, has_all_versions) VALUES (?, ?, ?, ?, ?, ?, ?)",
             [user, reason, chat, original, seen["sender"], texts, is_complete and len(kept) == len(versions)],
         )
     return {}

@@ -35,13 +35,18 @@ def field(name: str, length: int) -> str:
 
 
 def me() -> str:
-    """The user of the request's login. The status 410 tells a device that its login was ended, so that it deletes its copy of the chats."""
+    """The user of the request's login."""
     if "login" not in session:
         abort(401, "log in first")
-    login = db().execute("SELECT user FROM logins WHERE id = ?", [session["login"]]).fetchone()
-    if not login:
+    return user_of(session["login"])
+
+
+def user_of(login: str) -> str:
+    """The status 410 tells a device that its login was ended, so that it deletes its copy of the chats."""
+    found = db().execute("SELECT user FROM logins WHERE id = ?", [login]).fetchone()
+    if not found:
         abort(410, "this device has been logged out")
-    return str(login["user"])
+    return str(found["user"])
 
 
 def require_users(names: set[str]) -> None:

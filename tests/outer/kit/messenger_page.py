@@ -1,7 +1,7 @@
 """A browser with the page of the example messenger, in the terms of its user."""
 
 from kit.browser import Page
-from report import Failure, wait_until
+from report import Failure, check, wait_until
 
 PASSWORD = "correct horse"
 ROWS = "[...document.querySelectorAll('#chats a')].map((row) => ['b', 'small', '.unread'].map((part) => row.querySelector(part)?.textContent ?? null))"
@@ -16,6 +16,11 @@ def becomes(what, read, expected, seconds=30):
         wait_until(what, seconds, lambda: read() == expected)
     except Failure as error:
         raise Failure(f"{what}: {str(read())[:2000]}, and not {str(expected)[:2000]}") from error
+
+
+def has_forgotten_everything(device):
+    device.see("Sign up")
+    check(not device.evaluate("indexedDB.databases()") and device.evaluate("localStorage.length") == 0, "the browser keeps data")
 
 
 class Device(Page):

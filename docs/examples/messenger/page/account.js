@@ -1,8 +1,10 @@
 // The user's account: logging out, the blocked users, and deleting the account.
 
 import { blockedUsers, setBlocked } from './blocks.js';
-import { $, avatar, make, on, openDialog, showList } from './dom.js';
+import { $, avatar, isConfirmed, make, on, openDialog, showList } from './dom.js';
 import { ask, forgetUser } from './service.js';
+
+const RECHECK_MS = 500;
 
 export function openAccount(client) {
   function showBlocked() {
@@ -17,12 +19,18 @@ export function openAccount(client) {
   }
 
   async function logOut() {
+    const hasUnsent = (await client.countUnsent()) > 0;
+    if (hasUnsent && !(await isConfirmed('Some messages are not sent yet. Logging out deletes them.', 'Log out anyway'))) return;
     await ask('POST', '/api/logout');
     await forgetUser();
   }
 
   async function logOutOthers() {
+    if (!(await isConfirmed('Your other devices delete their chats and their unsent messages when they are next online.', 'Log them out'))) return;
     await ask('DELETE', '/api/logins/others');
+    $('#account [role=status]').textContent = 'Logging out your other devices…';
+    // They stay connected until a job of the service has reached the broker.
+    while ((await ask('GET', '/api/logins/others')).are_ending) await new Promise((resolve) => setTimeout(resolve, RECHECK_MS));
     $('#account [role=status]').textContent = 'Your other devices are logged out.';
   }
 
@@ -41,11 +49,7 @@ export function openAccount(client) {
   $('#show-account').addEventListener('click', open);
   $('#delete-account').addEventListener('click', askToDelete);
   on('#blocked', 'click', 'Still blocked', ({ target }) => target.matches('button') && setBlocked(target.value, false));
-  on('#logout-others', 'click', 'They are still logged in', logOutOthers);
+  on('#logout-others', 'click', 'They may still be logged in', logOutOthers);
   on('#deleting > form', 'submit', 'Not deleted', deleteAccount);
-  on('#logout', 'click', 'You are still logged in', async () => ((await client.countUnsent()) > 0 ? $('#unsent').showModal() : logOut()));
-  on('#logout-anyway', 'click', 'You are still logged in', () => {
-    $('#unsent').close();
-    return logOut();
-  });
+  on('#logout', 'click', 'You are still logged in', logOut);
 }

@@ -9,32 +9,17 @@ import { openConversation } from './conversation.js';
 import { openDetails } from './details.js';
 import { $, complain, on } from './dom.js';
 import { mayWrite, openList } from './list.js';
+import { showLogin } from './login.js';
+import { explain, showStatus } from './problems.js';
 import { ask, me, store, switchUser } from './service.js';
 
 // Without HTTPS, browsers have no service workers.
 navigator.serviceWorker?.register('/offline.js');
 
-function showLogin() {
-  $('#login').hidden = false;
-  $('#login [name=name]').focus();
-  $('#login').addEventListener('submit', (event) => {
-    event.preventDefault();
-    ask('POST', event.submitter.value, Object.fromEntries(new FormData(event.target))).then(
-      ({ user }) => switchUser(user),
-      (error) => ($('#login .problem').textContent = error.message),
-    );
-  });
-}
-
 async function getToken(client) {
   const access = await ask('POST', '/api/token', { client });
   if (access.user !== me) switchUser(access.user);
   return access.token;
-}
-
-function showStatus({ state, error }) {
-  const isBroken = state === 'offline' && !['offline', 'token'].includes(error.code);
-  $('#status').textContent = state === 'offline' ? `You are offline. What you write is sent later.${isBroken ? ` (${error.message})` : ''}` : (error?.message ?? '');
 }
 
 async function start() {
@@ -61,16 +46,16 @@ async function start() {
     openConversation(client, chat, openComposer(client, chat, visit.signal), visit.signal);
   }
 
+  followBlocks(client);
   showOpenChat();
   addEventListener('hashchange', showOpenChat);
   addEventListener('logout', () => visit.abort());
   // A block also ends the watch of the members, so the whole chat opens again.
   client.chats.subscribe(() => mayWrite(client, openTopic()) !== couldWrite && showOpenChat());
-  client.status.subscribe(showStatus);
+  showStatus(client, $('#status'));
   document.addEventListener('visibilitychange', () => document.hidden || client.reconnect());
   openList(client);
   openAccount(client);
-  followBlocks(client);
   reportReading(client);
 
   on('#begin', 'submit', 'The chat is not created', async ({ target }) => {
@@ -79,7 +64,15 @@ async function start() {
   });
 }
 
+/** The second click of a double click would undo the first, or hit the dialog that the first has opened. */
+function ignoreSecondClick(event) {
+  if (event.detail < 2 || !event.target.closest('button, dialog')) return;
+  event.preventDefault();
+  event.stopPropagation();
+}
+
+addEventListener('click', ignoreSecondClick, { capture: true });
 $('#problem button').addEventListener('click', () => ($('#problem').hidden = true));
 for (const dialog of document.querySelectorAll('dialog')) dialog.addEventListener('click', ({ target }) => target === dialog && dialog.close());
-if (me) start().catch((error) => complain(error.message));
+if (me) start().catch((error) => complain(`Not started: ${explain(error)}`));
 else showLogin();

@@ -2,7 +2,7 @@
 
 import { ask } from './service.js';
 
-/** A message that is read sooner causes no push event, and so needs no request. */
+/** A message that is read sooner causes no push event. If another notification has counted it, the service counts again by itself. */
 const PUSHED_AFTER_MS = 2000;
 /** The service counts two seconds after a request, so a request also covers the next second. */
 const COVERED_MS = 1000;

@@ -1,18 +1,20 @@
 // Turns the library's snapshots into the lines of a conversation.
 
 import { unreadBy } from '@magpiemq/chat';
-import { isHidden } from './blocks.js';
+import { isHidden, textOf } from './blocks.js';
 import { dayOf, isToday, make, timeOf, tinted } from './dom.js';
+import { explain } from './problems.js';
 import { isGroup, me } from './service.js';
 
 /** A message that follows its sender's previous one within this time joins it. */
 const RUN_MS = 5 * 60_000;
 const FAILED = { message: 'Not sent', edit: 'Not edited', delete: 'Not deleted', reaction: 'Reaction not sent' };
+const CLOSED = 'you cannot write in this chat';
+const REFUSED = { message: CLOSED, reaction: CLOSED, edit: 'this message can no longer be edited', delete: 'this message can no longer be deleted' };
 
 /** `items` are messages and outbox entries, `byId` has the quoted messages, and `firstUnread` is the id that gets the divider. */
 export function linesOf(chat, items, byId, firstUnread) {
   const others = chat.members.get().filter((member) => member.user !== me);
-  const textOf = (message) => (isHidden(chat.topic, message.sender) ? 'Blocked message' : message.text);
   const lines = [];
   let previous;
   for (const item of items) {
@@ -32,18 +34,18 @@ export function linesOf(chat, items, byId, firstUnread) {
       isFirst,
       isMine,
       sender: isFirst && !isMine && isGroup(chat.topic) && sender,
-      quote: target && (original ? `${original.sender}: ${textOf(original)?.slice(0, 200)}` : original === null ? 'The message is not available' : 'An earlier message'),
+      quote: target && (original ? `${original.sender}: ${textOf(chat.topic, original)?.slice(0, 200)}` : original === null ? 'The message is not available' : 'An earlier message'),
       quoted: original?.id,
       mentionsMe: !isBlocked && item.mentions?.includes(me),
       isBlocked,
-      text: textOf(item),
+      text: textOf(chat.topic, item),
       time,
       edited,
       reactions: reactionsOf(chat.topic, item),
       readers: id && isMine && others.filter((member) => member.read >= id).map((member) => member.user),
       // A member who joined after the message does not count.
       waiting: id && isMine && isGroup(chat.topic) && unreadBy(others, item).length,
-      problem: error && `${FAILED[kind]}: ${error.message}`,
+      problem: error && `${FAILED[kind]}: ${explain(error, REFUSED[kind])}`,
       isText: kind === 'message' || kind === 'edit',
     });
     previous = { sender, time };

@@ -1,14 +1,21 @@
 // The text field of the open chat. Each chat has its own draft, which may be a reply or an edit.
 
 import { quote } from '@magpiemq/chat/window';
-import { $, on } from './dom.js';
+import { textOf } from './blocks.js';
+import { $, attempt } from './dom.js';
 import { me, recall, remember } from './service.js';
 
 const isPhone = matchMedia('(pointer: coarse)').matches;
 const MENTIONS_MAX = 50;
 
+/** An `@` after a Latin letter or a digit belongs to an e-mail address. Other scripts may have no spaces. */
+const MENTION = /(?<![\p{Script=Latin}\d_])@([\w-]{1,32})(?![\w-])/gu;
+
 /** A name that is not a member's has no effect. */
-const mentionsIn = (text) => [...new Set(text.toLowerCase().match(/(?<=(?:^|[\s(,])@)[\w-]{1,32}/g))].slice(0, MENTIONS_MAX);
+function mentionsIn(text) {
+  const words = text.toLowerCase().replace(/https?:\/\/\S+/g, '');
+  return [...new Set([...words.matchAll(MENTION)].map((match) => match[1]))].slice(0, MENTIONS_MAX);
+}
 
 export function openComposer(client, chat, signal) {
   const field = $('#write textarea');
@@ -16,6 +23,7 @@ export function openComposer(client, chat, signal) {
   /** `replyTo` and `edits` are message ids. An edit puts the previous draft `aside`. */
   let draft;
   let isComposing = false;
+  let quoted;
   let unsubscribe;
 
   function keep() {
@@ -23,20 +31,26 @@ export function openComposer(client, chat, signal) {
     remember(name, (draft.text || draft.replyTo || draft.edits) && draft);
   }
 
-  function set(next) {
+  function load(next) {
     draft = next ?? { text: '' };
     field.value = draft.text;
-    keep();
-    show();
     unsubscribe?.();
     const id = draft.edits ?? draft.replyTo;
-    if (id) unsubscribe = quote(chat, id).subscribe(show);
+    quoted = id && quote(chat, id);
+    unsubscribe = quoted?.subscribe(show);
+    show();
+  }
+
+  function set(next) {
+    load(next);
+    keep();
     if (!isPhone || draft.replyTo || draft.edits) field.focus();
   }
 
-  function show(target) {
+  function show() {
+    const target = quoted?.get();
     $('#mode').hidden = !draft.edits && !draft.replyTo;
-    $('#mode span').textContent = `${draft.edits ? 'Editing' : 'Replying to'} ${target ? `“${target.text?.slice(0, 200)}”` : 'a message'}`;
+    $('#mode span').textContent = `${draft.edits ? 'Editing' : 'Replying to'} ${target ? `“${textOf(chat.topic, target)?.slice(0, 200)}”` : 'a message'}`;
     $('#write button').textContent = draft.edits ? 'Save' : 'Send';
   }
 
@@ -52,7 +66,8 @@ export function openComposer(client, chat, signal) {
     set(sent.aside);
     field.focus();
     try {
-      await (sent.edits ? chat.edit(sent.edits, text) : chat.send(text, { replyTo: sent.replyTo, mentions: mentionsIn(text) }));
+      const mentions = mentionsIn(text);
+      await (sent.edits ? chat.edit(sent.edits, text, { mentions }) : chat.send(text, { replyTo: sent.replyTo, mentions }));
       if (!sent.edits && !signal.aborted) dispatchEvent(new Event('sent'));
     } catch (error) {
       if (signal.aborted) remember(name, sent);
@@ -72,6 +87,12 @@ export function openComposer(client, chat, signal) {
     event.preventDefault();
   }
 
+  /** `submit` empties the field at once, so the next message need not wait for this one. */
+  function takeSubmit(event) {
+    event.preventDefault();
+    attempt('Not sent', submit);
+  }
+
   function takeInput() {
     keep();
     if (field.value && !draft.edits) chat.typing();
@@ -83,12 +104,14 @@ export function openComposer(client, chat, signal) {
   field.addEventListener('input', takeInput, { signal });
   field.addEventListener('compositionstart', () => (isComposing = true), { signal });
   field.addEventListener('compositionend', () => (isComposing = false), { signal });
-  // Another tab may have replaced the stored draft.
-  signal.addEventListener('abort', () => field.value && keep());
+  // All tabs share the draft, so one that is sent disappears from the others. A page in the back-forward cache misses the changes.
+  addEventListener('storage', ({ key }) => key === `${me}/${name}` && load(recall(name)), { signal });
+  addEventListener('pageshow', ({ persisted }) => persisted && load(recall(name)), { signal });
+  addEventListener('blocks', show, { signal });
   // A phone's keyboard stays open.
   $('#write button').addEventListener('pointerdown', (event) => event.preventDefault(), { signal });
   $('#mode button').addEventListener('click', cancel, { signal });
-  on('#write', 'submit', 'Not sent', submit, signal);
+  field.form.addEventListener('submit', takeSubmit, { signal });
 
   return {
     edit,

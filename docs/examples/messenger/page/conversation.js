@@ -1,10 +1,11 @@
 // The messages of the open chat: it keeps the reader's place, loads more at both ends, and marks as read what has been on the screen.
 
-import { isBlocked, setBlocked } from './blocks.js';
+import { areBlocksKnown, isBlocked, setBlocked } from './blocks.js';
 import { drawLine, linesOf } from './bubbles.js';
-import { $, complain, follow, showList } from './dom.js';
+import { $, attempt, complain, follow, isConfirmed, showList } from './dom.js';
 import { openHistory } from './history.js';
 import { mayWrite } from './list.js';
+import { explain } from './problems.js';
 import { openReport } from './report.js';
 import { isGroup, me } from './service.js';
 
@@ -49,7 +50,7 @@ export function openConversation(client, chat, composer, signal) {
     if (goal === 'unread') marker = unreadAfter();
     const next = goal === 'end' ? chat : goal === 'unread' ? history.viewOf(marker, goal) : history.viewOf(goal ?? places[0].id);
     view = next ?? chat;
-    if (!next && isOnline() && !history.error()) {
+    if ((!next && isOnline() && !history.error()) || (isGroup(chat.topic) && !areBlocksKnown())) {
       $('#edge').textContent = 'Loading…';
       return;
     }
@@ -71,9 +72,9 @@ export function openConversation(client, chat, composer, signal) {
     const firstUnread = hasOlder && messages[0]?.id > marker ? undefined : messages.find(({ id, sender }) => id > marker && sender !== me);
     showList(list, linesOf(chat, [...messages, ...unsent], history.withQuotes(messages, unsent), firstUnread?.id), drawLine);
     const edge = isLoading ? 'Loading…' : hasOlder && !isOnline() ? 'Earlier messages need a connection.' : !hasOlder && !messages.length ? 'No messages yet.' : '';
-    // After a block, the broker refuses the watch of a one-to-one chat.
-    const isExpected = error?.code === 'not_authorized' && !isGroup(chat.topic) && !mayWrite(client, chat.topic);
-    $('#edge').textContent = isMember ? (error && !isExpected ? error.message : edge) : isOnline() ? 'You are not in this chat.' : '';
+    // The broker refuses the watch of a one-to-one chat that is closed, which the page says elsewhere.
+    const isExpected = error?.code === 'not_authorized' && !isGroup(chat.topic);
+    $('#edge').textContent = isMember ? (error && !isExpected ? `Not up to date: ${explain(error)}` : edge) : isOnline() ? 'You are not in this chat.' : '';
   }
 
   function seek() {
@@ -124,9 +125,14 @@ export function openConversation(client, chat, composer, signal) {
     if (action === 'jump') return jump(message.replyTo);
     if (action === 'reply' || action === 'edit') return composer[action](message);
     if (action === 'report') return openReport(chat.topic, id);
-    if (action === 'block') return setBlocked(message.sender, true).catch((error) => complain(`Not blocked: ${error.message}`));
+    if (action === 'block') return attempt('Not blocked', () => setBlocked(message.sender, true));
+    if (action === 'delete' && !(await isConfirmed('This deletes the message for all members, and cannot be undone.', 'Delete it'))) return;
     const hasReacted = message.reactions.some((one) => one.emoji === emoji && one.users.includes(me));
-    await (action === 'delete' ? chat.delete(id) : chat.react(id, emoji, !hasReacted)).catch((error) => complain(`Not sent: ${error.message}`));
+    await attempt('Not sent', () => (action === 'delete' ? chat.delete(id) : chat.react(id, emoji, !hasReacted)));
+  }
+
+  async function discard(key) {
+    if (await isConfirmed('This deletes what you have written, and cannot be undone.', 'Discard it')) client.discard(key);
   }
 
   function takeClick({ target }) {
@@ -134,7 +140,7 @@ export function openConversation(client, chat, composer, signal) {
     if (target.name === 'react' && mayWrite(client, chat.topic)) act('react', id, target.value);
     if (target.dataset.quoted) jump(target.dataset.quoted);
     if (target.name === 'retry') client.retry(key);
-    if (target.name === 'discard') client.discard(key);
+    if (target.name === 'discard') discard(key);
     if (target.name === 'revise') composer.revise(chat.outbox.get().find((item) => item.key === key));
     if (target.name === 'more') openMenu(target.closest('li'), id);
   }

@@ -1,5 +1,7 @@
 // Helpers for the page. Users' text only ever becomes a text node or an attribute.
 
+import { explain } from './problems.js';
+
 export const $ = (selector) => document.querySelector(selector);
 
 /** Children that are false, empty or undefined are left out. */
@@ -42,11 +44,11 @@ export function showList(list, items, draw) {
   if (focused && focused !== document.activeElement) successor?.focus({ preventScroll: true });
 }
 
-/** Shows an error until the user closes it: in an open dialog, or else above the page. */
+/** Shows an error until the user closes it: in an open dialog or the login, or else above the page. */
 export function complain(text) {
-  const inDialog = $('dialog[open] p.problem');
-  (inDialog ?? $('#problem span')).textContent = text;
-  if (!inDialog) $('#problem').hidden = false;
+  const nearby = $('dialog[open] p.problem, #login:not([hidden]) p.problem');
+  (nearby ?? $('#problem span')).textContent = text;
+  if (!nearby) $('#problem').hidden = false;
 }
 
 /** Opens a dialog without the input and the error of its last use. */
@@ -56,15 +58,34 @@ export function openDialog(selector) {
   $(selector).showModal();
 }
 
-/** Handles the event instead of the browser until the signal is aborted, and shows a failure. */
+/** Asks before something that cannot be undone. */
+export function isConfirmed(warning, label) {
+  const dialog = $('#confirming');
+  $('#confirming p').textContent = warning;
+  $('#confirming [value=yes]').textContent = label;
+  dialog.returnValue = '';
+  dialog.showModal();
+  return new Promise((resolve) => dialog.addEventListener('close', () => resolve(dialog.returnValue === 'yes'), { once: true }));
+}
+
+/** Runs an action, and shows its failure. */
+export async function attempt(failure, act) {
+  try {
+    await act();
+  } catch (error) {
+    complain(`${failure}: ${explain(error)}`);
+  }
+}
+
+/** Handles the event instead of the browser until the signal is aborted. A button or a form is ignored while its action runs. */
 export function on(selector, type, failure, act, signal) {
   async function handle(event) {
     event.preventDefault();
-    try {
-      await act(event);
-    } catch (error) {
-      complain(`${failure}: ${error.message}`);
-    }
+    const { target } = event;
+    if (target.ariaBusy) return;
+    target.ariaBusy = 'true';
+    await attempt(failure, () => act(event));
+    target.ariaBusy = null;
   }
   $(selector).addEventListener(type, handle, { signal });
 }

@@ -1,6 +1,6 @@
 // The chat list, with its pinned and archived chats.
 
-import { isHidden } from './blocks.js';
+import { isHidden, isIgnored, textOf } from './blocks.js';
 import { $, avatar, isToday, make, shortDayOf, showList, timeOf } from './dom.js';
 import { isGroup, learnNames, me, nameOf, recall } from './service.js';
 
@@ -18,16 +18,15 @@ export function fieldsOf(text) {
   }
 }
 
-/** Switches `pinned` or `archived` on all of the user's devices. Fields that only another app knows are kept. */
+/** Switches `pinned` or `archived` on all of the user's devices. The other fields stay as the other devices have set them. */
 export function toggle(client, topic, name) {
-  const fields = fieldsOf(rowOf(client, topic)?.private);
-  client.chat(topic).setPrivate(JSON.stringify({ ...fields, [name]: fields[name] ? undefined : true }));
+  client.chat(topic).setPrivateField(name, fieldsOf(rowOf(client, topic)?.private)[name] ? null : true);
 }
 
 export function openList(client) {
   let showsArchive = false;
-  // The row of blocks.js is no chat.
-  const chatsOf = () => client.chats.get().filter((row) => row.topic.startsWith('chat/'));
+  // The row of blocks.js is no chat. A deleted one-to-one chat returns with its next message.
+  const chatsOf = () => client.chats.get().filter((row) => row.topic.startsWith('chat/') && (row.newest || !fieldsOf(row.private).deleted));
 
   function show() {
     const [chats, outbox] = [chatsOf(), client.outbox.get()];
@@ -41,8 +40,10 @@ export function openList(client) {
     showList($('#chats'), shown, drawRow);
     $('#archive').hidden = archived.length === 0;
     $('#archive').textContent = showsArchive ? 'Back to the chats' : `Archived (${archived.length})`;
-    const unread = rows.filter((row) => row.mentions || (row.count && !row.isMuted)).length;
-    document.title = unread ? `(${unread}) Messenger` : 'Messenger';
+    const unread = rows.filter((row) => row.mentions || (row.count && !row.isMuted));
+    const elsewhere = unread.filter((row) => row.isArchived !== showsArchive).length;
+    if (elsewhere) $('#archive').append(' ', make('span', { className: 'unread' }, `${elsewhere} unread`));
+    document.title = unread.length ? `(${unread.length}) Messenger` : 'Messenger';
   }
 
   async function showWithNames() {
@@ -51,7 +52,7 @@ export function openList(client) {
   }
 
   for (const state of [client.chats, client.outbox, client.status]) state.subscribe(showWithNames);
-  for (const type of ['names', 'blocks', 'hashchange']) addEventListener(type, show);
+  for (const type of ['names', 'blocks', 'hashchange', 'storage']) addEventListener(type, show);
   $('#archive').addEventListener('click', () => {
     showsArchive = !showsArchive;
     show();
@@ -59,7 +60,7 @@ export function openList(client) {
 }
 
 function describe(chat, outbox) {
-  const { topic, newest, unread, mentions, more, mutedUntil } = chat;
+  const { topic, newest, unread, mentionedBy, more, mutedUntil } = chat;
   const { pinned, archived } = fieldsOf(chat.private);
   const isOpen = location.hash === `#${topic}`;
   const hasFailed = outbox.some((item) => item.topic === topic && item.error);
@@ -71,7 +72,7 @@ function describe(chat, outbox) {
     preview: preview.slice(0, 200),
     time: newest && (isToday(newest.time) ? timeOf(newest.time) : shortDayOf(newest.time)),
     count: unread > 0 && `${unread}${more ? '+' : ''}`,
-    mentions,
+    mentions: mentionedBy?.some((sender) => !isIgnored(sender)),
     isOpen,
     hasFailed,
     isMuted: mutedUntil > Date.now(),
@@ -82,7 +83,7 @@ function describe(chat, outbox) {
 
 function previewOf({ topic, newest }) {
   if (!newest) return '';
-  if (isHidden(topic, newest.sender)) return 'Blocked message';
+  if (isHidden(topic, newest.sender)) return textOf(topic, newest);
   const author = newest.sender === me ? 'You: ' : newest.sender && isGroup(topic) ? `${newest.sender}: ` : '';
   return author + (newest.text ?? '…');
 }

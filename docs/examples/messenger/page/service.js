@@ -1,6 +1,7 @@
 // Requests to service.py, and what the browser remembers: the library's store, the user, the names of groups, and drafts.
 
 import { indexedDbStore, memoryStore } from '@magpiemq/chat';
+import { TRY_AGAIN } from './problems.js';
 
 // Without HTTPS, browsers have no Web Locks.
 export const store = navigator.locks ? indexedDbStore() : memoryStore();
@@ -10,31 +11,37 @@ export async function ask(method, path, body) {
   const answer = await fetch(path, options).catch(() => Promise.reject(new Error('there is no connection')));
   const content = await answer.json().catch(() => ({}));
   // The cookie has expired. The library's store keeps the unsent messages for the next login.
-  if (answer.status === 401) switchUser(undefined);
+  if (answer.status === 401) await switchUser(undefined, 'Your login has expired.');
   // Another device has ended the login, so this one may be in the wrong hands.
-  if (answer.status === 410) await forgetUser();
-  if (!answer.ok) throw new Error(content.error ?? answer.statusText);
+  if (answer.status === 410) await forgetUser('This device has been logged out.');
+  if (!answer.ok) throw new Error((answer.status < 500 && content.error) || TRY_AGAIN);
   return content;
 }
 
 /** Undefined before the login. */
 export const me = localStorage.user;
 
-/** Each tab of the browser follows a login or a logout. */
-export function switchUser(user) {
+/** Each tab of the browser follows a login or a logout. The login shows `farewell`. This never resolves, so the caller's form stays busy. */
+export function switchUser(user, farewell = '') {
   if (user) localStorage.user = user;
   else localStorage.removeItem('user');
+  sessionStorage.farewell = farewell;
   location.reload();
+  return new Promise(() => {});
 }
 addEventListener('storage', () => localStorage.user !== me && location.reload());
 
-/** Deletes all that the browser has stored, and shows the login. */
-export async function forgetUser() {
+/** Deletes all that the browser has stored. */
+export async function forgetChats() {
   dispatchEvent(new Event('logout'));
   await store.clear();
   localStorage.clear();
   history.replaceState(null, '', '/');
-  switchUser(undefined);
+}
+
+export async function forgetUser(farewell) {
+  await forgetChats();
+  await switchUser(undefined, farewell);
 }
 
 export const recall = (name) => JSON.parse(localStorage.getItem(`${me}/${name}`));

@@ -106,6 +106,9 @@ def test_two_users_have_one_direct_chat(broker: Broker, anna: Login, ben: Login)
     ids = {anna("POST", "/api/chats", 200, name="@ben")["id"], ben("POST", "/api/chats", 200, name="@anna")["id"]}
     added = {(one["user"], one["filter"]) for *_, body in broker.asked for one in body.get("add", [])}
     assert ids == {"anna:ben"} and added == {("anna", "chat/anna:ben"), ("ben", "chat/anna:ben")}, f"the chats are {ids}, with {added}"
+    broker.failures = [("POST", "/memberships", 200, {"refused": [{"user": "ben", "error": "memberships_max"}], "warning": None})]
+    assert anna("POST", "/api/chats", 409, name="@ben") == {"error": "ben cannot join any more chats"}
+    assert {"user": "anna", "filter": "chat/anna:ben"} in broker.asked[-1][2].get("remove", []), "anna writes to nobody"
     broker.failures = [("GET", "/users/anna/memberships", 200, {"memberships": [{"filter": "chat/anna:ben"}], "next": None})]
     broker.asked.clear()
     anna("POST", "/api/chats/anna:ben/members", 404, names=["anna"])

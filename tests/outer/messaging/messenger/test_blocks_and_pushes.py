@@ -33,7 +33,10 @@ def api(service: Service) -> Api:
 @pytest.fixture(scope="module")
 def example(service: Service, tmp_path_factory: pytest.TempPathFactory) -> Example:
     environment = service.environment
-    return Example(service.home, tmp_path_factory.mktemp("pushes") / "example.db", environment["BROKER_API"], environment["PUSH_URL"])
+    example = Example(service.home, tmp_path_factory.mktemp("pushes") / "example.db", environment["BROKER_API"], environment["PUSH_URL"])
+    # The test that wants a recount makes it due.
+    example.notifications.RECOUNT_AFTER_S = 3600
+    return example
 
 
 class Group:
@@ -84,7 +87,7 @@ def test_a_phone_that_gets_429_delays_no_other_and_a_blocked_sender_hides_no_fri
         people[name].ask("PUT", "/api/push", address=name)
 
     def shown(address: str) -> list[str]:
-        return [one.get("body") or one["withdraws"] for one in push.shown if one["to"] == address]
+        return [one.get("body") or one["withdraws"] for one in push.shown if one["to"] == address and "collapse_id" in one]
 
     with patch.dict(push.refusals, limited=429):
         messages = [{"topic": f"chat/{chat}", "payload": "hi", "sender": sender, "qos": 1} for sender in ("pal", "pest")]
@@ -95,6 +98,33 @@ def test_a_phone_that_gets_429_delays_no_other_and_a_blocked_sender_hides_no_fri
         # The two messages may fall into different intervals.
         assert shown("picky") in (["pal: New message", pals], ["pal: hi", pals]), f"the phone shows {shown('picky')}"
     wait_until("the other phone gets its retry", 60, lambda: "pest: hi" in shown("limited"))
+
+
+@pytest.mark.long
+def test_a_delete_within_a_burst_lowers_the_badge(service: Service, api: Api, push: PushService) -> None:
+    reader = Person(service, "burst")
+    reader.ask("PUT", "/api/push", address="burst")
+    topic = "chat/" + reader.ask("POST", "/api/chats", name="group")["id"]
+
+    def last() -> tuple[int, str | None] | None:
+        return next(((one["badge"], one.get("withdraws")) for one in reversed(push.shown) if one["to"] == "burst"), None)
+
+    first = api.call("POST", "/publish", {"messages": [{"topic": topic, "payload": "hi", "sender": "pal", "qos": 1}] * 3})["results"][0]["id"]
+    wait_until("the badge counts the burst", 60, lambda: last() == (3, None))
+    api.call("POST", "/publish", {"topic": topic, "deletes": first})
+    # A recount would correct the badge only within seconds of the notification, so the withdrawal must do it.
+    wait_until("the withdrawal lowers the badge", 60, lambda: last() == (2, first))
+
+
+def test_a_badge_is_counted_again_because_no_device_reports_a_quick_read(group: Group, example: Example, push: PushService) -> None:
+    pushed, quick = group.event(group.friend), group.event(group.friend)
+    group.shown(("push", pushed))
+    group.api.call("PUT", path("users", group.reader, "chats", group.topic), {"read": quick["id"]})
+    with example.db() as db:
+        db.execute("UPDATE notifications SET due = ? WHERE address = ?", [time.time(), group.reader])
+    example.deliver()
+    assert [one["badge"] for one in push.shown if one["to"] == group.reader] == [2, 0]
+    assert (group.reader,) not in example.rows("SELECT address FROM notifications"), "the counting does not end"
 
 
 def test_a_request_that_hangs_delays_no_other_phone(group: Group, example: Example) -> None:
@@ -218,7 +248,9 @@ def test_a_report_needs_a_member_and_keeps_the_edits_of_a_deleted_message(group:
     example.log_in("outsider")("POST", route, 404, message=message, reason="rude")
     for unknown in ("../x", "..", message[:-1]):
         group.logins[group.reader]("POST", route, 404, message=unknown, reason="rude")
-    group.logins[group.reader]("POST", route, 200, message=message, reason="rude \x1b[2J")
+    for reason in ("rude \x1b[2J", "a threat", "a threat"):
+        group.logins[group.reader]("POST", route, 200, message=message, reason=reason)
+    assert example.rows(f"SELECT reason FROM reports WHERE chat = '{group.chat}' ORDER BY number") == [("rude \x1b[2J",), ("a threat",)]
     group.api.call("POST", "/publish", {"topic": group.topic, "deletes": message})
     example.moderate.main(["reports"])
     printed = capsys.readouterr().out
@@ -231,7 +263,7 @@ def test_a_report_of_an_edit_keeps_that_version_and_deletes_the_original(group: 
 
     def report(message: str) -> tuple[int, list[str], bool]:
         group.logins[group.reader]("POST", f"/api/chats/{group.chat}/reports", 200, message=message, reason="rude")
-        [(number, texts, has_all)] = example.rows(f"SELECT number, texts, has_all_versions FROM reports WHERE chat = '{group.chat}'")
+        *_, (number, texts, has_all) = example.rows(f"SELECT number, texts, has_all_versions FROM reports WHERE chat = '{group.chat}' ORDER BY number")
         return number, json.loads(texts), has_all
 
     assert report(original)[1:] == (["hi", *map(str, range(12))], True)

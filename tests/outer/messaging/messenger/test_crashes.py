@@ -182,14 +182,14 @@ ACTIONS = [
     (nothing, block, {"may publish": [False, False], "blocks": 1, "devices know of blocks": True}),
     (nothing, report, {"reports": [('["rude"]',)]}),
     (nothing, log_out_others, {"logins": [200, 410], **LOGGED_OUT}),
-    (nothing, delete_account, {"logins": [410, 410], **LOGGED_OUT, "may publish": [True], "messages": ["rude"]}),
+    (nothing, delete_account, {"logins": [410, 410], **LOGGED_OUT, "may publish": [False], "messages": ["rude"]}),
     (push_and_read, recount, {"on the phone": (None, 0)}),
     (block, unblock, {"may publish": [True, True], "blocks": 0}),
     (nothing, push_event, {"on the phone": ("BOB: rude", 1)}),
     (push_event, withdrawal, {"on the phone": (None, 1)}),
     (report, delete_reported, {"reports": [], "messages": ["hello"]}),
     (nothing, silence, {"may publish": [True, False]}),
-    (push_event, expel, {"may publish": [True], "messages": ["hello"], "on the phone": (None, 0)}),
+    (push_event, expel, {"may publish": [False], "messages": ["hello"], "on the phone": (None, 0)}),
 ]
 
 
@@ -198,7 +198,7 @@ def example(service: Service, tmp_path_factory: pytest.TempPathFactory) -> Examp
     """It has the service's `backend` key."""
     environment = service.environment
     example = Example(service.home, tmp_path_factory.mktemp("crashes") / "unused.db", environment["BROKER_API"], environment["PUSH_URL"])
-    example.phones.RECOUNT_AFTER_S = 0
+    example.phones.RECOUNT_AFTER_S = example.notifications.RECOUNT_AFTER_S = 0
     return example
 
 

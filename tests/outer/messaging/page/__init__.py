@@ -2,5 +2,5 @@
 and a killed node.
 
 It needs Chromium, Node, and the Python registry for the example's packages. The default tier leaves out long chats, mentions, the traffic,
-and the features that app stores expect.
+the features that app stores expect, and the troubles of several devices, double clicks and a lost quorum.
 """

@@ -31,6 +31,7 @@ class Messenger:
         self.process = None
         self.port = free_ports(PORTS)
         self.url = f"http://127.0.0.1:{self.port}"
+        self.mqtt = self.port + 20
 
     def start(self):
         self.log = self.home / "run.log"
@@ -48,16 +49,19 @@ class Messenger:
             check(not any(map(can_connect, range(self.port, self.port + PORTS))), "a program has survived Ctrl-C")
             check("Traceback" not in self.log.read_text(), self.log.read_text())
 
-    def kill_node(self, websocket_url):
-        """Kills the node with that address, which is a child of this launcher's `magpie dev`."""
+    def node_number(self, websocket_url):
+        return int(re.search(r":(\d+)", websocket_url)[1]) - (self.port + 10)
+
+    def signal_nodes(self, numbers, which):
+        """The nodes count from 0, and are children of this launcher's `magpie dev`."""
 
         def children(pid):
             return [child for task in Path(f"/proc/{pid}/task").iterdir() for child in (task / "children").read_text().split()]
 
-        number = int(re.search(r":(\d+)", websocket_url)[1]) - (self.port + 10)
         nodes = [node for program in children(self.process.pid) for node in children(program)]
-        [pid] = [node for node in nodes if f"\0node{number + 1}\0" in Path(f"/proc/{node}/cmdline").read_text()]
-        os.kill(int(pid), signal.SIGKILL)
+        for number in numbers:
+            [pid] = [node for node in nodes if f"\0node{number + 1}\0" in Path(f"/proc/{node}/cmdline").read_text()]
+            os.kill(int(pid), which)
 
     @property
     def api(self):

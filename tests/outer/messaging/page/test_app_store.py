@@ -6,7 +6,7 @@ import json
 import pytest
 
 from kit import programs
-from kit.messenger_page import PASSWORD, Device, becomes
+from kit.messenger_page import PASSWORD, Device, becomes, has_forgotten_everything
 from messaging.messenger.service import EXAMPLE, Person
 from report import wait_until
 
@@ -38,11 +38,6 @@ def has_chats(device, *names):
 def in_dialog(device, opener, *buttons):
     for button in (opener, *buttons, "Close"):
         device.press(button)
-
-
-def has_forgotten_everything(device):
-    device.see("Sign up")
-    assert not device.evaluate("indexedDB.databases()") and device.evaluate("localStorage.length") == 0, "the browser keeps data"
 
 
 def test_pinned_and_archived_chats_are_the_same_on_all_devices(desktop, phone, jon):
@@ -94,6 +89,7 @@ def test_a_block_closes_the_direct_chat_and_hides_the_messages_in_groups_on_all_
     for device in (jon, desktop):
         becomes("the note in place of the text field", lambda device=device: device.count("#write:visible, #read-only:not(:visible)"), 0)
     becomes("the presence of the user who has blocked", lambda: jon.contents("#subtitle, #edge"), ["", ""])
+    desktop.see("You have blocked jon.")
     jon.enter(GROUP)
     jon.write(MARKUP)
     phone.has_row(GROUP, "Blocked message", "1")
@@ -119,6 +115,7 @@ def test_a_report_reaches_the_moderator_and_a_silenced_member_can_still_delete(m
     jon.click("li[data-id] .more")
     assert jon.lines("#actions button:visible") == ["Delete for everyone"]
     jon.press("Delete for everyone")
+    jon.press("Delete it")
     becomes("the messages", phone.texts, [])
 
 
@@ -139,6 +136,7 @@ def test_a_new_member_does_not_count_as_a_missing_reader_of_earlier_messages(mes
 def test_a_lost_phone_is_logged_out_and_forgets_everything(desktop, phone, jon):
     desktop.press("Account")
     desktop.press("Log out my other devices")
+    desktop.press("Log them out")
     desktop.see("Your other devices are logged out")
     desktop.press("Close")
     has_forgotten_everything(phone)

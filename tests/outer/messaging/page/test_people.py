@@ -1,6 +1,7 @@
 """The example messenger as people use it: Anna has two tabs on a desktop, and Ben a phone and a laptop."""
 
 import contextlib
+import signal
 import time
 
 import pytest
@@ -113,6 +114,7 @@ def test_edits_replies_reactions_and_deletes_work_also_by_keyboard_and_while_off
     for key in ("Shift+Tab", "ArrowUp", "ArrowUp", "Enter", "Enter"):
         anna.key(key)
     anna.act("one", "Delete for everyone")
+    anna.press("Delete it")
     phone.network(True)
     phone.enter("anna")
     for device in (anna, phone, laptop):
@@ -146,9 +148,10 @@ def test_drafts_stay_in_their_chat_and_a_refused_text_stays_and_blocks_nothing(a
         anna.write(text)
     phone.has_row(MARKUP, "anna: small", "1")
     anna.reload()
-    anna.see("the broker accepts 65536")
-    anna.see("a message is a text of 1 to 4,000 characters")
-    anna.click("li.failed:has-text('65536') [name=discard]")
+    anna.see("Not sent: the message is too long")
+    anna.see("Not sent: a message is a text of 1 to 4,000 characters")
+    anna.click("li.failed:has-text('too long') [name=discard]")
+    anna.press("Discard it")
     becomes("the refused messages", lambda: anna.count("li.failed"), 1)
     anna.press("Change")
     assert anna.value("Message") == "x" * 4001, "a denied text is lost"
@@ -359,7 +362,7 @@ def test_with_200_chats_ten_messages_cost_under_10_kb_and_an_idle_page_only_ping
 def test_the_chat_continues_when_its_node_is_killed(messenger, anna, phone):
     [url] = phone.sockets()
     last = anna.texts()[-1]
-    messenger.kill_node(url)
+    messenger.signal_nodes([messenger.node_number(url)], signal.SIGKILL)
     phone.write("still here")
     anna.ends_with(last, "still here")
     anna.write("so am I")
@@ -372,9 +375,11 @@ def test_leaving_and_logging_out_remove_the_messages_from_the_browser(anna, phon
     phone.network(False)
     phone.press("Details")
     phone.press("Leave")
+    phone.press("Leave the group")
     phone.see("You are still in the chat")
     phone.network(True)
     phone.press("Leave")
+    phone.press("Leave the group")
     becomes("the laptop's chat", lambda: (laptop.texts(), laptop.contents("#edge")), ([], ["You are not in this chat."]))
     # The request itself is answered only when the killed node has been declared down.
     becomes("the phone's open chat", lambda: phone.evaluate("location.hash"), "")
