@@ -195,8 +195,14 @@ impl Chats {
         Marked {
             topic: membership.filter.to_string(),
             read: self.history.id(partition, membership.read()),
-            muted_until_ms: Some(membership.marker.muted_until_ms)
-                .filter(|it| *it > self.cluster.clock.now_ms()),
+            // Typed clients read a signed number.
+            muted_until_ms: Some(
+                membership
+                    .marker
+                    .muted_until_ms
+                    .min(i64::MAX.unsigned_abs()),
+            )
+            .filter(|it| *it > self.cluster.clock.now_ms()),
             cleared: membership
                 .marker
                 .cleared_upto()
