@@ -46,7 +46,7 @@ class Terminals:
         self.options = {"cwd": directory, "env": inherited | variables | {"PATH": ":".join(map(str, programs)), "TMPDIR": str(directory)}}
 
     def type(self, block: str, code: int | None = 0) -> str:
-        script = f". ./state\n{block}\n{{ declare -f; declare -p key ${{id+id}}; }} >state"
+        script = f". ./state\n{block}\n{{ declare -f; [ -z \"$id\" ] || declare -p id; }} >state"
         done = run(["bash", "-ec", script], code=code, **self.options)
         return done.stdout + done.stderr
 
@@ -63,11 +63,11 @@ class Terminals:
             return [STAMPS.sub("*", line).split() for line in lines]
 
         with contextlib.suppress(Exception):
-            wait_until("the output", 30, lambda: words(self.type(block)) == words(shown), 0.5)
+            wait_until("the output", 30, lambda: words(self.type(block, code=None)) == words(shown), 0.5)
         assert words(self.type(block)) == words(shown)
 
     def is_accepted(self, port: int, file: str, client: str = "meter-17") -> bool:
-        command = f"magpie pub -p {port} --cafile ca.pem --cert {file}.pem --key {file}.key -i {client} -t meters/{client}/probe -n"
+        command = f"magpie pub -p {port} --cafile own-ca.pem --cert {file}.pem --key {file}.key -i {client} -t meters/{client}/probe -n"
         answer = run(["bash", "-c", command], code=None, **self.options)
         assert answer.returncode == 0 or "refuses the connection" in answer.stderr, answer.stderr
         return answer.returncode == 0
@@ -86,7 +86,7 @@ def terminals(magpie, tmp_path_factory) -> Iterator[Terminals]:
 
 @pytest.fixture(scope="module")
 def dev(terminals) -> Program:
-    for block in blocks(GUIDE, "sh", "Create a private CA"):
+    for block in [blocks("guides/tls.md", "sh", "Create a CA and certificates")[0], *blocks(GUIDE, "sh", "Create a private CA")]:
         terminals.type(block)
     (settings,) = blocks(GUIDE, "toml")
     (terminals.directory / "fleet.toml").write_text(settings)
@@ -135,7 +135,7 @@ def test_only_a_backend_key_lists_whole_retained_payloads_in_pages(terminals, de
 def test_a_browser_signs_in_with_a_password_that_the_port_of_the_devices_refuses(terminals, dev):
     (serve,) = blocks(GUIDE, "sh", "Watch in a browser")
     terminals.open("page", serve).wait_until("the page is served", lambda: Http("127.0.0.1", 8080).request("GET", "/").status == 200)
-    with contextlib.closing(Page("http://localhost:8080/", certificate=str(terminals.directory / "server.pem"))) as page:
+    with contextlib.closing(Page("http://localhost:8080/", certificate=str(terminals.directory / "node1.pem"))) as page:
         page.open("")
         page.fill("User", "anna")
         for password, status in [("wrong", "Bad User Name or Password"), ("correct-horse", "Waiting for readings")]:
@@ -145,7 +145,7 @@ def test_a_browser_signs_in_with_a_password_that_the_port_of_the_devices_refuses
         terminals.type(blocks(GUIDE, "sh", "Store the readings")[1].splitlines()[-1].replace("-m 7", "-m 8"))
         newest = {("meters/meter-17/power", "42"), ("meters/meter-18/power", "8")}
         wait_until(f"the page shows {newest}", 30, lambda: set(zip((cells := page.lines("td"))[::2], cells[1::2], strict=True)) == newest)
-    answer = terminals.type("magpie sub -p 8883 --cafile ca.pem -u anna -P correct-horse -t 'meters/#' -E", code=None)
+    answer = terminals.type("magpie sub -p 8883 --cafile own-ca.pem -u anna -P correct-horse -t 'meters/#' -E", code=None)
     assert "certificate" in answer.lower(), answer
     dev.await_output("the client sent no certificate")
     assert not terminals.is_accepted(8883, "meter-18", client="meter-19"), "a meter has used another client id"
@@ -181,4 +181,16 @@ def test_a_stolen_key_is_replaced_while_a_node_is_down(terminals, dev):
     node3 = terminals.open("node3", dev.log.read_text().split("in another terminal:\n\n")[-1].splitlines()[0])
     node3.wait_until("node3 is ready", lambda: Http("127.0.0.1", 9885).request("GET", "/readyz").status == 200)
     for port in DEVICE_PORTS:
-        assert [terminals.is_accepted(port, file) for file in ("meter-17", "meter-17-new")] == [False, True], port
+        assert [terminals.is_accepted(port, file) for file in ("stolen", "meter-17")] == [False, True], port
+
+
+def test_the_bad_readings_of_one_meter_hold_up_no_other(terminals, dev):
+    def publish(meter: str, payloads: str) -> None:
+        terminals.type(f"{payloads} | magpie pub -p 8883 --cafile own-ca.pem --cert {meter}.pem --key {meter}.key -i {meter} -t meters/{meter}/power -q 1 -l")
+
+    publish("meter-18", """{ yes oops | head -n 150; printf '%s\\n' true false null '"7"' '[7]' 1e999 9; }""")
+    publish("meter-17", "echo 44")
+    query = """curl -fsS "$CLICKHOUSE" --data-binary 'SELECT meter, watts FROM power FINAL ORDER BY meter, id'"""
+    terminals.expect(query, "".join(f"meter-{meter} {watts}\n" for meter, all_watts in [(17, (41, 42, 43, 44)), (18, (7, 8, 9))] for watts in all_watts))
+    (sink,) = Api("127.0.0.1", 9883).get("/sinks")["sinks"]
+    assert sink["pause_senders"] > 1, "a database that answers a bad reading with 400 would pause the sink"

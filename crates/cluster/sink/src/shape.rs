@@ -12,6 +12,7 @@ use std::io;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use magpie_codec::{AmendmentKind, ERASED_PROPERTY, ERASED_UPTO_PROPERTY, Message};
+use minijinja::value::ValueKind;
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value};
 
 pub use self::sample::Preview;
@@ -83,6 +84,8 @@ impl Shape {
         environment.remove_filter("e");
         // Every value is written as JSON anyway.
         environment.add_filter("tojson", |value: Value| value);
+        // The built-in test also holds for `true`, which a database refuses in a numeric column.
+        environment.add_test("number", |value: Value| value.kind() == ValueKind::Number);
         environment.add_global("null", ());
         let mut paths = HashSet::new();
         if let Some(condition) = &destination.condition {
