@@ -8,7 +8,7 @@ use magpie_tls::Validity;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    PublicKeyData as _,
+    PublicKeyData as _, SanType,
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -114,6 +114,13 @@ impl Ca {
             Purpose::Server => ("MagpieMQ server", vec![ServerAuth], now - SERVER_BACKDATED),
         };
         let mut params = params(name, hosts, begin, ca_end.min(now + LIFETIME))?;
+        if matches!(purpose, Purpose::Server) {
+            // Mbed TLS 2 compares an IP address only with the DNS names, as text.
+            for host in hosts.iter().filter(|it| it.is_address()) {
+                let name = SanType::DnsName(host.as_str().try_into()?);
+                params.subject_alt_names.push(name);
+            }
+        }
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usages;

@@ -23,6 +23,10 @@ impl Host {
         }
     }
 
+    pub(super) fn is_address(&self) -> bool {
+        self.0.parse::<IpAddr>().is_ok()
+    }
+
     pub(super) fn is_ipv6(&self) -> bool {
         self.0.contains(':')
     }
