@@ -261,7 +261,7 @@ def test_the_restore_runbook_keeps_every_claim(namespace, tmp_path):
     namespace.deploy("{}", *documented("helm upgrade magpie deploy/helm/magpie -f values.yaml --set")[5:])
     # Helm must not try to adopt a claim that the StatefulSet has created.
     namespace.deploy("{}", "--values", file)
-    namespace.kubectl(*documented("kubectl delete job"))
+    namespace.kubectl(*documented("kubectl delete job --selector"))
     namespace.kubectl(*documented("kubectl delete statefulset magpie\n"))
     # There is no kubelet to confirm that the pods have ended.
     namespace.kubectl("delete", "pods", "--all", "--force")
@@ -271,7 +271,7 @@ def test_the_restore_runbook_keeps_every_claim(namespace, tmp_path):
         (job,) = namespace.get("jobs", "--selector", "app.kubernetes.io/name=magpie-restore")
         namespace.hosts(job["metadata"]["name"], 1, label="job-name")
     assert "--cluster" in job["spec"]["template"]["spec"]["containers"][0]["args"], "other values have not replaced the Job"
-    namespace.kubectl(*documented("kubectl delete job"))
+    namespace.kubectl(*documented("kubectl delete job --selector"))
     namespace.deploy(values, "--values", file, *flags)
     assert namespace.get("job", job["metadata"]["name"])["metadata"]["uid"] != job["metadata"]["uid"], "the Job is not retried"
     assert namespace.get("cronjob", "magpie-backup")["spec"]["suspend"], "backups run without nodes"
