@@ -82,7 +82,7 @@ magpie_config::settings! {
         #[setting(Local, visibility = Public)]
         pub tls_ticket_sharing: Sharing = Sharing::Tls,
         /// Expect a PROXY protocol header, version 1 or 2, on all MQTT listeners except `mqtt_plain_listen` and the named ones. Set it if and only if a load balancer sends that
-        /// header.
+        /// header. If `mqtt_listen` is on loopback and another of these listeners is not, `mqtt_listen` also accepts connections without a header.
         #[setting(Local)]
         pub proxy_protocol: bool = false,
         /// Whether anonymous clients are accepted. If not set, they are accepted only on loopback, and only while there are no users, ACL rules or
@@ -145,6 +145,18 @@ impl ListenerConfig {
             })
         });
         endpoints.collect()
+    }
+
+    /// Whether a listener with `proxy_protocol` also accepts connections without a header.
+    /// `mqtt_listen` is always open, so the machine's own programs must be able to use it when the
+    /// setting is meant for another listener.
+    #[must_use]
+    pub fn is_proxy_header_optional(&self, endpoint: &Endpoint) -> bool {
+        let is_local = |address: &SocketAddr| address.ip().is_loopback();
+        let others = [self.mqtts_listen, self.ws_listen, self.wss_listen];
+        endpoint.name == "mqtt"
+            && is_local(&endpoint.address)
+            && !others.iter().flatten().all(is_local)
     }
 
     /// The server's certificate, which HTTPS and named listeners use too.

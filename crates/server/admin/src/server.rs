@@ -24,7 +24,7 @@ use magpie_broker::Node;
 use magpie_cluster::Cluster;
 use magpie_dial::{TcpListener, TcpStream};
 use magpie_task::Backoff;
-use magpie_transport::{Https, TrustedNetwork};
+use magpie_transport::{Https, TrustedNetwork, begins_with_proxy_header, proxy_header};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -288,6 +288,12 @@ async fn listen(address: SocketAddr) -> Result<(TcpListener, SocketAddr), Error>
     Ok((socket, bound))
 }
 
+/// Discards a PROXY header, which AWS's NLB also sends with its health checks. Any caller can send
+/// one, so its address is ignored. Returns `false` if the header is invalid.
+async fn skip_proxy_header(stream: &mut TcpStream) -> bool {
+    !begins_with_proxy_header(stream).await || proxy_header(stream).await.is_ok()
+}
+
 /// How the connections of one socket are served.
 #[derive(Clone)]
 struct Listener {
@@ -326,7 +332,11 @@ impl Listener {
         }
     }
 
-    async fn open(self, stream: TcpStream, caller: Caller, admitted: Arc<Connection>) {
+    async fn open(self, mut stream: TcpStream, caller: Caller, admitted: Arc<Connection>) {
+        let skipping = tokio::time::timeout(self.header_timeout, skip_proxy_header(&mut stream));
+        if skipping.await != Ok(true) {
+            return debug!(remote = %caller.remote, "an HTTP connection sent no request");
+        }
         let Some(https) = &self.https else {
             return self.serve(stream, caller, admitted).await;
         };

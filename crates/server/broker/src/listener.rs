@@ -239,7 +239,11 @@ async fn open_mqtt(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
     let listener = acceptor.shared.access.listeners.get(kind.listener);
     let mut is_source_known = true;
     let mut proxied_certificate = None;
-    if kind.has_proxy_header {
+    let config = &acceptor.config.listener;
+    if kind.has_proxy_header
+        && (!config.is_proxy_header_optional(&listener.endpoint)
+            || magpie_transport::begins_with_proxy_header(&mut socket).await)
+    {
         match magpie_transport::proxy_header(&mut socket).await {
             Ok(header) => {
                 proxied_certificate = header
