@@ -28,9 +28,9 @@ PASSWORD = "correct-horse"
 # The packages are only downloaded, so the tutorial installs them. All machines share two cores, so the nodes allow for long stalls.
 IMAGE = r"""
 RUN rm -f /etc/apt/apt.conf.d/docker-clean && apt-get update \
-    && apt-get install --yes --no-install-recommends openssh-server openssh-client mosquitto-clients openssl \
+    && apt-get install --yes --no-install-recommends openssh-server openssh-client mosquitto-clients openssl socat \
     && apt-get install --yes --download-only haproxy ca-certificates logrotate \
-    && apt-get install --yes --download-only --no-install-recommends prometheus
+    && apt-get install --yes --download-only --no-install-recommends prometheus prometheus-alertmanager
 RUN useradd --create-home anna && runuser -u anna -- ssh-keygen -q -t ed25519 -N '' -f ~anna/.ssh/id_ed25519 \
     && install -D -m 600 ~anna/.ssh/id_ed25519.pub ~root/.ssh/authorized_keys \
     && echo "* $(cat /etc/ssh/ssh_host_ed25519_key.pub)" >/etc/ssh/ssh_known_hosts \
@@ -115,6 +115,14 @@ def test_the_tutorial_runs_as_written(site):
     site.follow(TUTORIAL)
 
 
+def test_the_page_has_the_commands_that_magpie_init_prints(site):
+    (init, _), *steps = manual.steps(TUTORIAL)
+    said = site.type(f"mkdir again; cd again; {init}cd ..; rm -r again")
+    printed = [line.strip().replace("NAME", "anna") for line in said.splitlines() if line.startswith("  ")]
+    page = "".join(commands for commands, _ in steps)
+    assert printed and [it for it in printed if it.replace("HOST", "$node") not in page and it.replace("HOST", "node1") not in page] == []
+
+
 def test_the_page_shows_the_whole_configuration_file(site):
     assert manual.blocks("guides/cluster.md", "toml", "Form a cluster") == [site.type("cat cluster/node1/magpie.toml")]
 
@@ -140,12 +148,32 @@ def test_a_client_connects_by_tls_through_haproxy_and_only_with_a_password(site)
     assert site.type(f"cluster/ctl --http https://{PUBLIC_NAME}:9444 nodes").count(" up ") == 3
 
 
+def test_the_guides_commands_work_on_a_node(site):
+    node = site.machines["node1"]
+    assert "bad user name or password" in node.run("magpie pub -u anna -P wrong -t hello -m hi 2>&1", code=None)
+    assert node.run(f"magpie sub -u anna -P {PASSWORD} -t hello -C 1") == "good morning\n"
+    (listeners,) = manual.blocks("guides/tls.md", "toml", "Give each listener its own policy")
+    more = 'auth.certificate_name = "cn"\n' + listeners.replace("own-ca.pem", "ca.pem")
+    node.run("cat /etc/magpie/magpie.toml - >/tmp/more.toml && magpie check-config --config /tmp/more.toml", "magpie", stdin=more)
+
+
 def test_prometheus_scrapes_all_nodes_and_has_the_alerts(site):
     site.await_scrapes(FIRST_NODES)
     (alerts_page,) = re.findall(r"http://node1:9090(/[a-z/]+)", (manual.DOCS / TUTORIAL).read_text())
     assert "MagpieNodeDown" in site.prometheus.request("GET", alerts_page).text
     rules = {rule["name"] for group in site.prometheus.get("/rules")["data"]["groups"] for rule in group["rules"]}
     assert rules >= set(re.findall(r"alert: (\w+)", (ROOT / "deploy/monitoring/alerts.yml").read_text())) > {"MagpieNodeDown"}
+
+
+def test_the_alertmanager_sends_a_notification(site):
+    desk = site.machines["desk"]
+    desk.run("systemd-run socat -u TCP-LISTEN:8080,fork OPEN:/tmp/posts,creat,append")
+    (settings,) = manual.blocks("guides/monitoring.md", "yaml", "Send notifications")
+    site.type("cat >alertmanager.yml", stdin=settings.replace("https://chat.example.com", "http://desk:8080"))
+    site.follow("guides/monitoring.md", "Send notifications")
+    wait_until("the chat has the test alert", 120, lambda: desk.succeeds("grep -q Hello /tmp/posts"), every=1)
+    (active,) = site.prometheus.get("/alertmanagers")["data"]["activeAlertmanagers"]
+    assert active["url"].startswith("http://localhost:9093/")
 
 
 def test_backups_are_scheduled_and_have_the_message(site):
@@ -174,6 +202,43 @@ def test_the_scripts_refuse_an_operators_slips(site):
     site.machines["node2"].run("sed -i '/^# Mine.$/d' /etc/haproxy/haproxy.cfg")
 
 
+def test_install_is_repeated_and_reports_an_edit_that_it_does_not_apply(site):
+    assert "already installed" in site.type("ssh root@node1 node1/install")
+    said = site.type("""scp -r cluster/node1 root@node1: && ssh root@node1 "echo 'partitions = 16' >>node1/magpie.toml && node1/install" """)
+    assert "warning" in said and "\npartitions = 16\n" in said, said
+
+
+@pytest.mark.parametrize(("tool", "port"), [("haproxy", 8883), ("prometheus", 9090)])
+def test_a_script_reports_no_success_while_its_program_cannot_listen_or_lacks_a_node(site, tool, port):
+    node = site.machines["node1"]
+    # HAProxy keeps running without a listener, as it does after the package's installation.
+    node.run("systemctl stop prometheus" if tool == "prometheus" else "cd /etc/haproxy && sed -i s/:8883/:8880/ haproxy.cfg* && systemctl restart haproxy")
+    node.run(f"systemd-run --unit squatter --collect socat TCP-LISTEN:{port},fork,reuseaddr /dev/null")
+    wait_until("the port is taken", 30, lambda: node.succeeds(f": </dev/tcp/127.0.0.1/{port}"))
+    try:
+        assert "nother program" in site.type(f"ssh root@node1 {tool}/install", code=1)
+    finally:
+        node.run("systemctl stop squatter; systemctl reset-failed")
+    said = site.type(f"ssh root@node1 'cp -r {tool} closed; sed -i s/node3:/node4:/g closed/*.cfg closed/prometheus.yml; closed/install; rm -r closed'")
+    assert re.search("warning: .* cannot (reach|scrape) node4:", said) and "node2" not in said, said
+    assert "warning" not in site.type(f"ssh root@node1 {tool}/install")
+
+
+def test_the_certificates_are_renewed_without_a_restart(site):
+    def served(node):
+        return site.type(f"openssl s_client -connect {node}:9443 2>/dev/null | openssl x509")
+
+    def constant():
+        return [(site.machines[node].service("MainPID"), site.machines[node].run("cat /etc/magpie/magpie.toml")) for node in FIRST_NODES]
+
+    before = constant()
+    site.follow("guides/tls.md", "Renew certificates")
+    assert constant() == before
+    for node in FIRST_NODES:
+        assert served(node) == site.type(f"cat renewed/{node}/server.pem") != site.type(f"cat cluster/{node}/server.pem")
+    site.mosquitto("pub", PUBLIC_NAME, f"-u anna -P {PASSWORD} -t hello -m again")
+
+
 def test_a_node_is_added(site):
     site.follow("guides/cluster.md", "Add a node")
     assert site.type("cluster-2/ctl nodes").count(" up ") == 4
@@ -186,30 +251,15 @@ def test_a_node_is_added(site):
     wait_until("HAProxy sends a client to node4", 60, is_served_by_node4)
 
 
-def test_the_certificates_are_renewed_without_a_restart(site):
-    def served(node):
-        return site.type(f"openssl s_client -connect {node}:9443 2>/dev/null | openssl x509")
-
-    def constant():
-        return [(site.machines[node].service("MainPID"), site.machines[node].run("cat /etc/magpie/magpie.toml")) for node in ALL_NODES]
-
-    before = constant()
-    site.follow("guides/tls.md", "Renew certificates")
-    assert constant() == before
-    for node in ALL_NODES:
-        assert served(node) == site.type(f"cat cluster-3/{node}/server.pem") != site.type(f"cat cluster-2/{node}/server.pem")
-    site.mosquitto("pub", PUBLIC_NAME, f"-u anna -P {PASSWORD} -t hello -m again")
-
-
 def test_the_operator_switches_to_a_certificate_of_another_ca(site):
     site.type(f"""
         openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=root -keyout root.key -out root.pem
         openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=own -keyout own.key -out own.pem -CA root.pem -CAkey root.key \\
           -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:{PUBLIC_NAME}""")
-    said = site.type("magpie init --from cluster-3 --tls-cert own.pem --tls-key own.key --tls-ca root.pem --to cluster-4")
+    said = site.type("magpie init --from cluster-2 --tls-cert own.pem --tls-key own.key --tls-ca root.pem --to cluster-3")
     site.type("\n".join(line.replace("HOST", "node1") for line in said.splitlines() if line.startswith("  ")))
     site.mosquitto("pub", PUBLIC_NAME, f"-u anna -P {PASSWORD} -t hello -m again", ca="root.pem")
-    assert site.type("cluster-4/ctl nodes").count(" up ") == 4
+    assert site.type("cluster-3/ctl nodes").count(" up ") == 4
     site.await_scrapes(ALL_NODES)
 
 
@@ -218,7 +268,7 @@ def test_clients_are_served_without_a_node_which_then_returns_with_its_pinned_id
     for _ in range(6):
         site.mosquitto("pub", PUBLIC_NAME, f"-u anna -P {PASSWORD} -t hello -m again", ca="root.pem")
     site.machines["node1"].run("systemctl start magpie")
-    wait_until("all nodes are up", 120, lambda: site.type("cluster-4/ctl nodes").count(" up ") == 4, every=1)
+    wait_until("all nodes are up", 120, lambda: site.type("cluster-3/ctl nodes").count(" up ") == 4, every=1)
 
 
 def test_the_guides_steps_by_hand_give_files_that_the_service_user_can_use(site):
@@ -230,3 +280,19 @@ def test_the_guides_steps_by_hand_give_files_that_the_service_user_can_use(site)
     desk.run("magpie check-config --config /etc/magpie/magpie.toml", "magpie")
     (haproxy,) = manual.blocks("guides/load-balancer.md", "text", "HAProxy")
     assert site.machines["node1"].run("cat >/tmp/guide.cfg && haproxy -c -f /tmp/guide.cfg 2>&1", stdin=haproxy) == "Configuration file is valid\n"
+
+
+def test_the_operator_starts_again_and_no_secret_is_left(site):
+    secrets = site.type("cat cluster/api-token cluster/cluster-secret; sed -sn 3p */node?/*.key")
+    site.machines["node4"].run("systemctl stop magpie")
+    (erase,) = manual.blocks(TUTORIAL, "bash", "Start again")
+    site.type(erase)
+    for name in FIRST_NODES:
+        assert site.machines[name].run("grep -rlFf - /etc /root /var/lib/magpie* /var/log 2>/dev/null", stdin=secrets, code=None) == ""
+
+    # This time, the operator starts a node too early.
+    site.type(f"ssh root@node1 'apt-get install --yes ./{site.package} && systemctl enable --now magpie'")
+    assert "apt purge magpiemq" in site.type("scp -r cluster-3/node1 root@node1: && ssh root@node1 node1/install", code=1)
+    assert "systemctl stop magpie" in site.type("ssh root@node1 node1/install --force", code=1)
+    site.type("ssh root@node1 apt-get purge --yes magpiemq")
+    site.follow(TUTORIAL)

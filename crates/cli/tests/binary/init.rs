@@ -60,8 +60,7 @@ fn check_in_place(node: &Path) {
 
 /// Makes a node's script run without root, with other directories in place of the system's.
 fn relocate(script: &Path, etc: &str) {
-    let stubs =
-        r#"id() { echo 0; }; install() { cat "$7" >"$8"; }; runuser() { :; }; systemctl() { :; }"#;
+    let stubs = r#"id() { echo 0; }; install() { cat "$7" >"$8"; }; runuser() { :; }; systemctl() { [ "$2" != is-active ]; }"#;
     edit(script, |text| {
         text.replace("set -eu", &format!("set -eu; {stubs}"))
             .replace("/etc/magpie", etc)

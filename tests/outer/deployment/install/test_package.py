@@ -23,6 +23,7 @@ def test_the_package_is_installed_used_upgraded_removed_and_purged(magpie):
         with Machine(build_image("machine"), "package", shared) as machine:
             said = machine.run(f"apt-get install --yes /shared/{first}")
             assert "systemctl enable --now magpie" in said, f"the user is not told how to start it:\n{said}"
+            assert "For a cluster, do not start" in said and machine.succeeds("test -s /usr/share/doc/magpiemq/tutorials/production.md"), said
             assert machine.service("ActiveState") == "inactive", "the node was started before it was set up"
             settings(machine)
             manuals(machine)
@@ -49,7 +50,8 @@ def test_the_package_is_installed_used_upgraded_removed_and_purged(magpie):
             assert not machine.succeeds("systemctl is-active --quiet magpie-backup-hourly.timer"), "the timer outlives the program"
             assert not machine.succeeds("command -v magpie || pgrep --exact magpie"), "the program is still there"
             assert machine.succeeds("test -s /etc/magpie/magpie.toml -a -s /var/lib/magpie/FORMAT"), "settings or data went with the program"
-            machine.run("apt-get purge --yes magpiemq")
+            machine.run("cp /shared/server.key /etc/magpie/ && echo secret >/etc/magpie/api-token.old")
+            assert "Kept /var/backups/magpie" in machine.run("apt-get purge --yes magpiemq")
             assert machine.succeeds("rm /var/backups/magpie/* && rmdir /var/backups/magpie"), "the backups went with the package"
             left = machine.run("find /etc /var /usr -name '*magpie*' -not -path '/var/lib/dpkg/*'")
             assert not left, f"left after the purge:\n{left}"

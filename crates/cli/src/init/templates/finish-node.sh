@@ -16,7 +16,8 @@ ctl() {
 # Files from before a rotation would give the retired token access to the whole cluster through this node.
 compare_token() {
     ca='@CA@'
-    urls=$(ctl --json nodes | grep -o '"cluster_addr": *"[^"]*"' | cut -d'"' -f4 | sed 's|^|https://|; s|:[0-9]*$|:9443|')
+    nodes=$(ctl --json nodes) || fail "the API token could not be compared with the other nodes. Run this script again"
+    urls=$(echo "$nodes" | grep -o '"cluster_addr": *"[^"]*"' | cut -d'"' -f4 | sed 's|^|https://|; s|:[0-9]*$|:9443|')
     [ "$(echo "$urls" | wc -l)" -gt 1 ] || return 0
     is_accepted=
     set -f
@@ -36,12 +37,7 @@ compare_token() {
 [ $# = 0 ] || [ "$*" = --backups ] || fail "the only option is --backups"
 [ "$(cat /etc/magpie/installed 2>/dev/null)" = '@HOST@ of the setup @ID@' ] || fail "this machine is not @HOST@. Run $PWD/install first"
 
-attempts=120
-until reason=$(magpie health 2>&1); do
-    attempts=$((attempts - 1))
-    [ $attempts -gt 0 ] || fail "@HOST@ has not become ready. Read its log with journalctl -u magpie. $reason"
-    sleep 1
-done
+within 120 magpie health >/dev/null 2>&1 || fail "@HOST@ has not become ready. Read its log with journalctl -u magpie. $(magpie health 2>&1)"
 
 id=$(ctl --json status | grep -o '"cluster_id": *"[0-9a-f]*"' | head -n 1 | cut -d'"' -f4)
 [ -n "$id" ] || fail "magpie ctl status has not reported a cluster id"

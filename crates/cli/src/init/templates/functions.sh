@@ -10,6 +10,17 @@ warn() {
     echo "$0: warning: $*" >&2
 }
 
+# Takes a number of seconds, and a command that is repeated until it succeeds.
+within() {
+    attempts=$1
+    shift
+    until "$@"; do
+        attempts=$((attempts - 1))
+        [ $attempts -gt 0 ] || return 1
+        sleep 1
+    done
+}
+
 # Takes a mode, a group, a file and its destination. A destination with other contents is kept as DESTINATION.~1~ and so on.
 put() {
     install -o root -m "$1" -g "$2" "$3" "$4.new"
