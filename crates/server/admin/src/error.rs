@@ -15,7 +15,7 @@ pub(crate) struct Failed(pub(crate) String);
 
 /// The body of every error response.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Error"))]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ErrorBody {
     /// What is wrong, and what to do.
     pub error: String,

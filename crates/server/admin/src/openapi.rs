@@ -9,7 +9,7 @@ use std::path::Path;
 
 use schemars::generate::SchemaSettings;
 use schemars::transform::{RecursiveTransform, Transform as _};
-use schemars::{Schema, SchemaGenerator};
+use schemars::{JsonSchema as _, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use crate::access::accepted;
@@ -112,6 +112,53 @@ fn a_route_about_a_node_can_name_it() {
     }
 }
 
+/// Generators have classes of their own, and derive further names from those of schemas and operations.
+#[test]
+fn no_schema_has_a_name_that_a_generator_takes() {
+    const TAKEN: &str = "ApiClient AuthenticatedClient BasicAuth Blob Client Configuration Date File \
+                         List Map Middleware Object Record RequestContext Set String Unset";
+    const ENDINGS: [&str; 5] = ["Api", "Error", "Exception", "Request", "Response"];
+    let document = document();
+    let schemas = document["components"]["schemas"]
+        .as_object()
+        .expect("an object");
+    for name in schemas.keys() {
+        let is_taken = TAKEN.split(' ').any(|taken| taken == name)
+            || ENDINGS.iter().any(|ending| name.ends_with(ending));
+        assert!(!is_taken, "generators use the name {name}: rename it");
+        assert!(
+            !name.ends_with(char::is_numeric),
+            "{name} is the second type of its name: rename it"
+        );
+        assert!(
+            !schemas.contains_key(&format!("New{name}")),
+            "New{name} is also the constructor of {name} in Go: rename one"
+        );
+    }
+}
+
+/// Generators ignore unknown fields, and some take a missing field for null.
+#[test]
+fn each_form_of_a_request_requires_a_field_of_its_own() {
+    let document = document();
+    let schemas = document["components"]["schemas"]
+        .as_object()
+        .expect("an object");
+    for (name, schema) in schemas {
+        let forms = schema["oneOf"].as_array().into_iter().flatten();
+        let forms = Vec::from_iter(forms.map(|form| resolve(form, schemas)));
+        for form in &forms {
+            let mut required = form["required"].as_array().into_iter().flatten();
+            let has_own = required.any(|field| {
+                let field = field.as_str().expect("a name");
+                let owners = forms.iter().filter_map(|it| it["properties"].get(field));
+                owners.count() == 1 && form["properties"][field]["type"].is_string()
+            });
+            assert!(has_own || form["type"] == "array", "{name} is ambiguous");
+        }
+    }
+}
+
 fn check(file: &str, expected: &str) {
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo runs the tests");
     let path = Path::new(&package).join(file);
@@ -143,7 +190,7 @@ fn document() -> Value {
         (name.to_owned(), response)
     });
     let mut schemas = requests.into_components();
-    for (name, schema) in responses.into_components() {
+    for (name, schema) in with_merged_forms(&responses.into_components()) {
         assert!(
             schemas.insert(name.clone(), schema).is_none(),
             "{name} is in requests and in responses: inline it"
@@ -200,7 +247,11 @@ fn operation(route: &Route, tag: &str, requests: &mut Schemas, responses: &mut S
     for (status, described) in &described.responses {
         let mut response = json!({ "description": described.text });
         if let Some((media_type, schema)) = described.content {
-            response["content"][media_type]["schema"] = responses.of(schema);
+            let mut schema = responses.of(schema);
+            if media_type == "application/octet-stream" {
+                schema["format"] = json!("binary");
+            }
+            response["content"][media_type]["schema"] = schema;
         }
         operation["responses"][status.to_string()] = response;
     }
@@ -288,16 +339,13 @@ impl Schemas {
 /// Replaces what schemars derives by what OpenAPI tools understand best.
 fn tidy(schema: &mut Schema) {
     // The formats of Rust's numbers, such as `uint64`, are not OpenAPI's.
-    if schema
-        .get("format")
-        .is_some_and(|format| format != "password")
-    {
-        let is_wide = schema
-            .remove("format")
-            .is_some_and(|format| format == "uint" || format == "uint32" || format == "uint64");
-        if is_wide {
-            schema.insert("format".into(), json!("int64"));
-        }
+    let format = schema.remove("format");
+    let format = match format.as_ref().and_then(Value::as_str) {
+        Some("int64" | "uint" | "uint32" | "uint64") => Some("int64"),
+        other => other.filter(|it| ["double", "password"].contains(it)),
+    };
+    if let Some(format) = format {
+        schema.insert("format".into(), json!(format));
     }
     if schema.get("default").is_some_and(Value::is_null) {
         schema.remove("default");
@@ -353,10 +401,13 @@ fn tidy_request(schema: &mut Schema) {
     }
 }
 
-/// The defaults of a response are those for older nodes, and a field that may be left out is never null.
+/// The defaults of a response are those for older nodes, it may gain fields, and a field that may be left out is never null.
 fn tidy_response(schema: &mut Schema) {
     tidy(schema);
     schema.remove("default");
+    if schema.get("additionalProperties") == Some(&json!(false)) {
+        schema.remove("additionalProperties");
+    }
     let required = schema.get("required").cloned().unwrap_or_default();
     let fields = schema.get_mut("properties").and_then(Value::as_object_mut);
     for (name, field) in fields.into_iter().flatten() {
@@ -364,6 +415,42 @@ fn tidy_response(schema: &mut Schema) {
             remove_null(field);
         }
     }
+}
+
+/// Makes one object with optional fields of each response that has several forms. Generated clients
+/// cannot tell the forms apart if one requires only fields that may be null.
+fn with_merged_forms(schemas: &Map<String, Value>) -> Map<String, Value> {
+    let mut merged = schemas.clone();
+    for schema in merged.values_mut() {
+        let Some(forms) = schema["oneOf"].as_array() else {
+            continue;
+        };
+        let text = |schema: &Value| schema["description"].as_str().unwrap_or("").to_owned();
+        let mut description = text(schema) + " It has one of these sets of required fields:";
+        let mut fields = Map::new();
+        for form in forms {
+            let object = resolve(form, schemas);
+            fields.extend(object["properties"].as_object().cloned().expect("fields"));
+            let names = object["required"].as_array().expect("a list").iter();
+            let names = Vec::from_iter(names.filter_map(Value::as_str)).join("`, `");
+            description += format!("\n- `{names}`. {}", text(form)).trim_end();
+        }
+        *schema = json!({ "description": description, "type": "object", "properties": fields });
+    }
+    merged
+}
+
+/// Follows a `$ref`.
+fn resolve<'a>(schema: &'a Value, schemas: &'a Map<String, Value>) -> &'a Value {
+    let name = schema["$ref"].as_str().and_then(|it| it.rsplit('/').next());
+    name.map_or(schema, |name| &schemas[name])
+}
+
+/// A copy of `NewRule`. OpenAPI Generator's TypeScript does not compile if a request is either a schema or a list of it.
+pub(crate) fn single_rule(generator: &mut SchemaGenerator) -> Schema {
+    let mut schema = api::acl::NewRule::json_schema(generator);
+    schema.insert("title".into(), json!("SingleRule"));
+    schema
 }
 
 fn is_required(required: &Value, name: &str) -> bool {

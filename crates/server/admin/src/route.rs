@@ -209,6 +209,12 @@ impl Route {
     }
 }
 
+/// Bounds a number that a caller has chosen, for a response. The document promises `int64`, and a
+/// typed client cannot read a response with a larger number.
+pub(crate) fn int64(number: u64) -> u64 {
+    number.min(i64::MAX.unsigned_abs())
+}
+
 /// Stands in for `schemars::JsonSchema`.
 #[cfg(not(test))]
 pub(crate) trait Schema {}

@@ -17,7 +17,7 @@ use crate::access::Identity;
 use crate::audit::{Details, Target};
 use crate::error::ApiError;
 use crate::extract::{Body, Path, Query};
-use crate::route::Route;
+use crate::route::{Route, int64};
 use crate::state::SharedState;
 
 pub(super) fn routes() -> Vec<Route> {
@@ -49,7 +49,7 @@ pub(super) fn routes() -> Vec<Route> {
 
 /// An API key, without its secret.
 #[derive(Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "ApiKeyInfo"))]
 pub struct ApiKey {
     /// The name, as it appears in the audit log.
     pub name: String,
@@ -186,7 +186,7 @@ async fn whoami(
         name: key.map(|key| key.name.clone()),
         scope: identity.scope().to_string(),
         topics: key.map(|key| key.topics.clone()).unwrap_or_default(),
-        expires_ms: key.and_then(|key| key.expires_ms),
+        expires_ms: key.and_then(|key| key.expires_ms).map(int64),
         remote: origin.remote,
         local: origin.local,
     })
@@ -233,7 +233,7 @@ impl ApiKey {
             scope: key.scope.to_string(),
             topics: key.topics.clone(),
             created_ms: key.created_ms,
-            expires_ms: key.expires_ms,
+            expires_ms: key.expires_ms.map(int64),
             expired: key.is_expired(now_ms),
         }
     }

@@ -76,6 +76,7 @@ type Of<T> = Option<std::collections::BTreeMap<String, T>>;
 /// left out has its default. The text `<hidden>` stands for the secret that the cluster has.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(test, schemars(rename = "ClusterConfiguration"))]
 #[serde(deny_unknown_fields)]
 struct Configuration {
     /// Cluster-wide settings by name.
@@ -126,6 +127,7 @@ pub struct Export {
 /// How a configuration differs from the cluster.
 #[derive(Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(test, schemars(rename = "ConfigurationComparison"))]
 pub struct Comparison {
     /// The entries that differ, by section.
     pub differences: Vec<Difference>,

@@ -60,7 +60,7 @@ pub(super) fn routes() -> Vec<Route> {
 
 /// Selects a page of a dump. Give one of `all`, `user` and `topic`.
 #[derive(Default, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "DumpQuery"))]
 #[serde(deny_unknown_fields)]
 pub struct DumpRequest {
     /// The chats of all users.

@@ -192,6 +192,9 @@ pub(super) mod schema {
         /// Any other payload, in Base64.
         #[cfg_attr(test, serde(skip_serializing_if = "Option::is_none"))]
         payload_base64: Option<String>,
+        /// True if the payload and the properties are left out, as in a chat's row if the payload is above 16 KiB.
+        #[cfg_attr(test, serde(skip_serializing_if = "std::ops::Not::not"))]
+        payload_omitted: bool,
         /// The Message Expiry Interval in seconds from `published_ms`.
         #[cfg_attr(test, serde(skip_serializing_if = "Option::is_none"))]
         expiry_s: Option<u32>,

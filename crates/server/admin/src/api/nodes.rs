@@ -77,6 +77,8 @@ pub struct Node {
     /// Whether it is a voter of the control group.
     pub voter: bool,
     /// Whether it is the responding node.
+    // Always present, but a Go client does not compile if a field of this name is required.
+    #[cfg_attr(test, schemars(default, skip_serializing_if = "std::ops::Not::not"))]
     pub this: bool,
     /// The release that it last reported; null if it has not responded since this node started.
     pub version: Option<String>,

@@ -66,6 +66,7 @@ pub(super) fn routes() -> Vec<Route> {
 
 /// One message, or a batch.
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(untagged))]
+#[cfg_attr(test, schemars(rename = "NewMessages"))]
 enum PublishRequest<'a> {
     One(Box<NewMessage>),
     Batch(Batch<'a>),
@@ -162,15 +163,17 @@ const fn at_least_once() -> u8 {
 
 /// The result of one message, or those of a batch.
 #[derive(Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Published"))]
 #[serde(untagged)]
 enum PublishResponse {
+    /// The request was one message.
     One(Published),
+    /// The request was a batch.
     Batch(BatchResults),
 }
 
 #[derive(Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 struct Published {
     /// The message id; later messages to a topic have higher ids. Null at QoS 0, for topics of the direct class,
     /// and for a delete of a message that is already gone. For a scheduled message, it is the id by which to cancel it.
@@ -188,10 +191,12 @@ struct BatchResults {
     results: Vec<MessageResult>,
 }
 
+/// The result of one message of a batch.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(untagged)]
 enum MessageResult {
+    /// The message was published.
     Published(Published),
     /// The message was not published.
     Failed {

@@ -178,6 +178,7 @@ pub struct PartitionContents {
 /// The result of a consistency check between the replicas of a partition.
 #[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(test, schemars(rename = "ReplicaComparison"))]
 pub struct Comparison {
     /// The log index at which they were compared.
     pub index: u64,

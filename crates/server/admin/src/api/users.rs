@@ -15,7 +15,7 @@ use super::page::Page;
 use crate::audit::Details;
 use crate::error::{ApiError, CLUSTER_REFUSES};
 use crate::extract::{Body, Path, Query};
-use crate::route::Route;
+use crate::route::{Route, int64};
 use crate::state::SharedState;
 
 /// The most entries on one page.
@@ -128,7 +128,7 @@ pub enum AnonymousAccess {
 
 /// A user.
 #[derive(Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "UserInfo"))]
 pub struct User {
     /// The user name.
     pub name: String,
@@ -399,7 +399,10 @@ impl User {
             no_password: user.password.is_none(),
             superuser: user.is_superuser,
             scram: user.scram.is_some(),
-            limits: user.limits,
+            limits: Limits {
+                publish_bytes_rate: user.limits.publish_bytes_rate.map(int64),
+                ..user.limits
+            },
         }
     }
 }
