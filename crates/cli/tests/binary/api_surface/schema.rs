@@ -42,9 +42,12 @@ impl Validator<'_> {
         for (keyword, rule) in schema.as_object().into_iter().flatten() {
             let length = value.as_array().map(|items| items.len() as f64);
             let holds = match keyword.as_str() {
-                "description" | "default" | "format" | "properties" | "additionalProperties" => {
-                    true
-                }
+                "title"
+                | "description"
+                | "default"
+                | "format"
+                | "properties"
+                | "additionalProperties" => true,
                 "type" => rule
                     .as_array()
                     .map_or_else(|| std::slice::from_ref(rule), Vec::as_slice)
