@@ -1,9 +1,11 @@
 //! Parses the command line, and adds tips for the usual mistakes to clap's errors.
 
+use std::any::TypeId;
 use std::ffi::OsString;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Command, Error, Parser};
+use clap::{Arg, Command, Error, Parser};
 
 use crate::ctl::groups::with_grouped_help;
 
@@ -21,7 +23,7 @@ const SYNONYMS: [(&str, &str); 8] = [
 
 /// Exits after an error, and after printing the help or the version.
 pub(crate) fn parse<T: Parser>(words: &[OsString]) -> T {
-    let mut root = T::command();
+    let mut root = in_any_case(T::command());
     // Only `ctl` pays for rendering the groups.
     if words.iter().any(|word| word == "ctl") {
         root = root.mut_subcommands(|it| match it.get_name() {
@@ -38,6 +40,24 @@ pub(crate) fn parse<T: Parser>(words: &[OsString]) -> T {
             error.exit()
         }
     }
+}
+
+/// Lets all options of a command and its subcommands take their keywords in any letter case.
+fn in_any_case(command: Command) -> Command {
+    let relax = |arg: Arg| {
+        let keywords = arg.get_possible_values();
+        if keywords.is_empty() || !arg.get_action().takes_values() {
+            return arg;
+        }
+        let lowered = PossibleValuesParser::new(keywords).map(|it| it.to_ascii_lowercase());
+        let arg = arg.ignore_case(true);
+        match arg.get_value_parser().type_id() {
+            id if id == TypeId::of::<String>() => arg.value_parser(lowered),
+            id if id == TypeId::of::<bool>() => arg.value_parser(lowered.map(|it| it == "true")),
+            _ => arg,
+        }
+    };
+    command.mut_args(relax).mut_subcommands(in_any_case)
 }
 
 fn add_tip(error: &mut Error, root: &Command, words: &[OsString]) {

@@ -291,7 +291,7 @@ pub(super) fn parse_period(text: &str) -> Result<u64, String> {
 }
 
 fn parse_intervals(text: &str) -> Result<Intervals, String> {
-    if text == "any" {
+    if text.eq_ignore_ascii_case("any") {
         return Ok(Intervals(Vec::new()));
     }
     let parse = |it: &str| {

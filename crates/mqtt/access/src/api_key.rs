@@ -200,7 +200,8 @@ impl FromStr for Scope {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let found = Self::ALL.into_iter().find(|scope| scope.name() == text);
+        let mut scopes = Self::ALL.into_iter();
+        let found = scopes.find(|scope| scope.name().eq_ignore_ascii_case(text));
         found.ok_or("the scope must be read, publish, backend, backup or admin")
     }
 }

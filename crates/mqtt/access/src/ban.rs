@@ -121,7 +121,7 @@ impl FromStr for BanTarget {
             let address: Result<IpAddr, _> = address.parse();
             address.map_err(|_| wrong())
         };
-        let target = match kind {
+        let target = match kind.to_ascii_lowercase().as_str() {
             "client" => Self::Client(what.to_owned()),
             "user" => Self::User(what.to_owned()),
             "address" => Self::Address(address(what)?.to_canonical()),

@@ -182,13 +182,14 @@ impl FromStr for Who {
 
     fn from_str(text: &str) -> Result<Self, Error> {
         let named = |name: &str| check_name(name).map(|()| name.to_owned());
-        match text.split_once(':') {
-            None if text == "everybody" => Ok(Self::Everybody),
-            None if text == "anonymous" => Ok(Self::Anonymous),
-            Some(("user", name)) => Ok(Self::User(named(name)?)),
-            Some(("client", id)) => Ok(Self::Client(named(id)?)),
-            Some(("user-prefix", prefix)) => Ok(Self::UserPrefix(named(prefix)?)),
-            Some(("client-prefix", prefix)) => Ok(Self::ClientPrefix(named(prefix)?)),
+        let (kind, name) = text.split_once(':').unzip();
+        match (kind.unwrap_or(text).to_ascii_lowercase().as_str(), name) {
+            ("everybody", None) => Ok(Self::Everybody),
+            ("anonymous", None) => Ok(Self::Anonymous),
+            ("user", Some(name)) => Ok(Self::User(named(name)?)),
+            ("client", Some(id)) => Ok(Self::Client(named(id)?)),
+            ("user-prefix", Some(prefix)) => Ok(Self::UserPrefix(named(prefix)?)),
+            ("client-prefix", Some(prefix)) => Ok(Self::ClientPrefix(named(prefix)?)),
             _ => Err(Error::Who(text.to_owned())),
         }
     }

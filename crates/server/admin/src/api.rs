@@ -67,6 +67,7 @@ pub use magpie_broker::history::{Page as HistoryPage, PageMessage as HistoryMess
 
 pub use crate::error::ErrorBody;
 pub use crate::extract::LIST_BYTES_MAX;
+pub use crate::keywords::lower_keywords;
 pub use crate::peer_query::MissingNode;
 use crate::route::Route;
 

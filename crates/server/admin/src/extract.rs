@@ -5,9 +5,9 @@
 
 use axum::body::Bytes;
 use axum::extract::{FromRequest, FromRequestParts, Request};
-use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
+use axum::http::{StatusCode, Uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -15,6 +15,7 @@ use serde::{Deserialize, Deserializer};
 
 use crate::access::Credential;
 use crate::error::ApiError;
+use crate::keywords::lower_keywords;
 
 /// The body limit of a route that takes a list: enough for the 10,000 ACL rules of a cluster at their usual length, or for 1,000 user names.
 pub const LIST_BYTES_MAX: usize = 2 << 20;
@@ -40,7 +41,22 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Query<T> {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
-        let query = axum::extract::Query::try_from_uri(&parts.uri);
+        let mut uri = parts.uri.clone();
+        loop {
+            let error = match Self::parse(&uri) {
+                Ok(query) => return Ok(query),
+                Err(error) => error,
+            };
+            // Any text is a valid name or topic, so this changes only keywords.
+            let name = error.body.field.as_deref();
+            uri = name.and_then(|it| with_lower_case(&uri, it)).ok_or(error)?;
+        }
+    }
+}
+
+impl<T: DeserializeOwned> Query<T> {
+    fn parse(uri: &Uri) -> Result<Self, ApiError> {
+        let query = axum::extract::Query::try_from_uri(uri);
         query.map(|query| Self(query.0)).map_err(|rejection| {
             // "Failed to deserialize query string: NAME: what is wrong"
             let text = rejection.body_text();
@@ -49,6 +65,17 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Query<T> {
             ApiError::bad_request(&text).field_if_known(name.map(str::to_owned))
         })
     }
+}
+
+/// The query with the value of one parameter in lower case; `None` if that changes nothing.
+fn with_lower_case(uri: &Uri, name: &str) -> Option<Uri> {
+    let query = uri.query()?;
+    let pairs = query.split('&').map(|pair| match pair.split_once('=') {
+        Some((key, value)) if key == name => format!("{key}={}", value.to_ascii_lowercase()),
+        _ => pair.to_owned(),
+    });
+    let lowered = Vec::from_iter(pairs).join("&");
+    (lowered != query).then(|| format!("/?{lowered}").parse().ok())?
 }
 
 /// Middleware for routes without query parameters.
@@ -71,7 +98,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
     async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
         RawBody::from_request(request, state)
             .await?
-            .parse()
+            .parse_any_case()
             .map(Self)
     }
 }
@@ -84,9 +111,10 @@ impl<T: DeserializeOwned + Default, S: Send + Sync> FromRequest<S> for OptionalB
 
     async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
         let body = RawBody::from_request(request, state).await?;
-        match body.bytes.is_empty() {
-            true => Ok(Self(T::default())),
-            false => body.parse().map(Self),
+        match body.bytes.trim_ascii() {
+            // Generated clients send `null` for a body that they leave out.
+            b"" | b"null" => Ok(Self(T::default())),
+            _ => body.parse_any_case().map(Self),
         }
     }
 }
@@ -132,6 +160,17 @@ impl RawBody {
     /// The bytes of a body that is not JSON.
     pub(crate) fn into_bytes(self) -> Bytes {
         self.bytes
+    }
+
+    /// As [`parse`](Self::parse), with keywords in any letter case.
+    fn parse_any_case<T: DeserializeOwned>(&self) -> Result<T, ApiError> {
+        self.parse().or_else(|error| {
+            let mut document = self.parse()?;
+            if !lower_keywords::<T>(&mut document) {
+                return Err(error);
+            }
+            serde_path_to_error::deserialize(document).map_err(|it| invalid_field("the body", &it))
+        })
     }
 
     pub(crate) fn parse<'a, T: Deserialize<'a>>(&'a self) -> Result<T, ApiError> {

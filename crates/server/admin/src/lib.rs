@@ -20,6 +20,7 @@ mod drain;
 mod error;
 mod extract;
 mod health;
+mod keywords;
 mod memory;
 mod metrics;
 mod peer_query;

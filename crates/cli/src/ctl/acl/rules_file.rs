@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use magpie_access::Rule;
+use magpie_admin::api::lower_keywords;
 use magpie_admin_client::NodeHttp;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -62,7 +63,7 @@ fn from_json(text: &str) -> anyhow::Result<Vec<Rule>> {
     let read = |(number, rule): (usize, &Value)| {
         // The error of serde would quote a value.
         anyhow::ensure!(rule.is_object(), "rule {number} is not an object");
-        let parsed = Listed::deserialize(rule).and_then(|_| Rule::deserialize(rule));
+        let parsed = Listed::deserialize(rule).and_then(|_| rule_of(rule.clone()));
         parsed.with_context(|| format!("rule {number}"))
     };
     (1..).zip(rules).map(read).collect()
@@ -80,7 +81,10 @@ fn from_line(line: &str) -> anyhow::Result<Rule> {
     if words[0].bytes().all(|byte| byte.is_ascii_digit()) {
         words.remove(0);
     }
-    let [effect @ ("allow" | "deny"), action, who, pattern] = words[..] else {
+    let effect = words.first().map(|it| it.to_ascii_lowercase());
+    let (Some(effect @ ("allow" | "deny")), &[_, action, who, pattern]) =
+        (effect.as_deref(), &words[..])
+    else {
         bail!(
             "a rule is `allow|deny publish|subscribe|all|history WHO PATTERN`, where WHO is everybody, anonymous, user:NAME, client:ID, \
              user-prefix:TEXT or client-prefix:TEXT; for a name or a pattern with spaces, {USE_JSON}"
@@ -99,7 +103,12 @@ fn from_line(line: &str) -> anyhow::Result<Rule> {
         }
     }
     let rule = json!({ "effect": effect, "action": action, "who": who, "pattern": pattern });
-    Ok(Rule::deserialize(rule)?)
+    Ok(rule_of(rule)?)
+}
+
+fn rule_of(mut rule: Value) -> serde_json::Result<Rule> {
+    lower_keywords::<Rule>(&mut rule);
+    Rule::deserialize(rule)
 }
 
 #[cfg(test)]

@@ -77,7 +77,7 @@ pub(super) struct Options {
     #[arg(long)]
     tls: bool,
     /// Kafka: the SASL mechanism
-    #[arg(long, value_name = "MECHANISM", ignore_case = true, value_parser = ["plain", "scram-sha-256", "scram-sha-512"])]
+    #[arg(long, value_name = "MECHANISM", value_parser = ["plain", "scram-sha-256", "scram-sha-512"])]
     sasl: Option<String>,
     /// Kafka: the SASL user
     #[arg(long, value_name = "NAME")]

@@ -176,11 +176,32 @@ fn typed_value(defaults: &Figment, key: Key, entry: &Entry) -> Result<serde_json
             .merge(Serialized::default(&entry.key, value));
         match alone.extract::<Settings>() {
             Ok(_) => return Ok(json),
+            Err(error) if is_keyword(&error) && json != lower_case(&json) => {
+                let lowered = Entry {
+                    key: entry.key.clone(),
+                    candidates: Vec::from_iter(Value::serialize(lower_case(&json))),
+                    origin: entry.origin.clone(),
+                };
+                return typed_value(defaults, key, &lowered);
+            }
             // The first interpretation is the most likely one, so its error is reported.
             Err(error) => drop(first_error.get_or_insert_with(|| explain(value, &error))),
         }
     }
     Err(first_error.unwrap_or_else(|| "the number is too large".to_owned()))
+}
+
+/// Whether the error is about a keyword, which may have any letter case.
+const fn is_keyword(error: &figment::Error) -> bool {
+    matches!(error.kind, figment::error::Kind::UnknownVariant(..))
+}
+
+fn lower_case(json: &serde_json::Value) -> serde_json::Value {
+    match json {
+        serde_json::Value::String(text) => text.to_ascii_lowercase().into(),
+        serde_json::Value::Array(items) => items.iter().map(lower_case).collect(),
+        other => other.clone(),
+    }
 }
 
 /// Checks the type and the bounds of a value from the HTTP API. Text is read as JSON, or as that of a variable.
@@ -258,7 +279,9 @@ fn is_service_link(path: &str, text: &str) -> bool {
 /// Interprets untyped text first as the type that it looks like, then as a string.
 fn interpretations(text: &str) -> Vec<Value> {
     let looks_like: Value = text.parse().unwrap_or_else(|never| match never {});
-    vec![looks_like, Value::from(text)]
+    let mut all = vec![looks_like, Value::from(text)];
+    all.extend(text.to_ascii_lowercase().parse::<bool>().map(Value::from));
+    all
 }
 
 /// Explains a malformed value: what was written, and what was expected.

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::FieldChange;
 use crate::error::ApiError;
+use crate::keywords::lower_keywords;
 
 /// Stands for a secret in a response. In a request, it keeps the secret that the cluster has.
 pub const HIDDEN: &str = "<hidden>";
@@ -19,6 +20,8 @@ pub(super) fn parse<T: DeserializeOwned>(entry: &Value) -> Result<T, ApiError> {
     if !entry.is_object() {
         return Err(ApiError::bad_request(&"expected a table"));
     }
+    let mut entry = entry.clone();
+    lower_keywords::<T>(&mut entry);
     serde_path_to_error::deserialize(entry).map_err(|error| {
         let text = error.inner().to_string();
         let what = match text.rsplit_once(", expected ") {

@@ -31,9 +31,9 @@ pub struct SinkSettings {
     pub url: Option<String>,
     /// The most messages in one request, up to 10,000. By default, and with 0, an HTTP request holds one event instead of an array.
     pub batch: Option<u32>,
-    /// HTTP: up to two Standard Webhooks secrets. Each request is signed with all of them.
+    /// HTTP: up to two Standard Webhooks secrets. Each request is signed with all of them. An empty list removes them.
     pub secrets: Option<Vec<String>>,
-    /// HTTP: extra request headers by name. Their values are never shown.
+    /// HTTP: extra request headers by name. Their values are never shown. They replace all stored ones, so an empty object removes those.
     pub headers: Option<BTreeMap<String, String>>,
     /// HTTP: `cloudevents` (the default), or `json` for the Content-Type `application/json`.
     #[cfg_attr(test, schemars(with = "Option<String>"))]
@@ -119,8 +119,9 @@ impl SinkSettings {
 
     pub(super) fn start(&self, clock: &Clock) -> Result<SinkStart, ApiError> {
         let from_ms = match self.from.as_deref() {
-            None | Some("now") => return Ok(SinkStart::Now),
-            Some("all") => Some(0),
+            None => return Ok(SinkStart::Now),
+            Some(now) if now.eq_ignore_ascii_case("now") => return Ok(SinkStart::Now),
+            Some(all) if all.eq_ignore_ascii_case("all") => Some(0),
             Some(time) => parse_time_ms(time).filter(|ms| *ms <= clock.later_ms()),
         };
         let what = "the start must be now, all, or a past time such as 2026-01-31T12:00:00Z";
