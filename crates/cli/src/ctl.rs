@@ -41,6 +41,7 @@ pub(crate) mod table;
 mod target;
 mod top;
 mod trace;
+mod unseen;
 mod upgrade;
 mod user;
 
@@ -140,7 +141,7 @@ enum Command {
     User(user::UserArgs),
     /// Add users to groups, remove them, or list memberships
     Membership(membership::MembershipArgs),
-    /// Add, remove or list ACL rules
+    /// Add, change, remove or list ACL rules
     Acl(acl::AclArgs),
     /// Check whether a user may publish or subscribe to a topic, and by which ACL rules or memberships
     ///
@@ -170,6 +171,8 @@ impl CtlArgs {
             let argument = argument.to_string_lossy();
             if let Some(unseen) = magpie_config::confusable::find_invisible(&argument) {
                 eprintln!("magpie: warning: in {argument:?}, {unseen}");
+            } else if argument.trim_matches([' ', '\t', '\r']) != argument {
+                eprintln!("magpie: warning: {argument:?} begins or ends with white space");
             }
         }
         // With --pid, an unusable token file must not prevent the reload.

@@ -1,6 +1,7 @@
 //! `ctl acl`: the ACL rules.
 
 mod capacity;
+mod edit;
 mod foresight;
 mod import;
 mod rules_file;
@@ -17,8 +18,12 @@ use serde_json::json;
 
 use self::foresight::addition;
 use self::import::ImportArgs;
+use super::paged::check_quorum;
 use super::preview::Care;
 use super::table::Table;
+
+const EFFECTS: [&str; 2] = ["allow", "deny"];
+const ACTIONS: [&str; 4] = ["publish", "subscribe", "all", "history"];
 
 /// The subcommands for ACL rules.
 #[derive(Args, Debug)]
@@ -35,10 +40,10 @@ enum Command {
     /// matter. If clients would lose access, the command lists them, and asks for confirmation on a terminal.
     Add {
         /// Whether a match allows or denies the action
-        #[arg(required_unless_present = "file", value_parser = ["allow", "deny"])]
+        #[arg(required_unless_present = "file", value_parser = EFFECTS)]
         effect: Option<String>,
         /// The action that the rule applies to; `all` means publish and subscribe
-        #[arg(required_unless_present = "file", value_parser = ["publish", "subscribe", "all", "history"])]
+        #[arg(required_unless_present = "file", value_parser = ACTIONS)]
         action: Option<String>,
         /// Topic Filter; `%u` in it stands for the user name, `%c` for the client id
         #[arg(value_name = "PATTERN", required_unless_present = "file")]
@@ -51,6 +56,10 @@ enum Command {
         #[command(flatten)]
         care: Care,
     },
+    /// Change a rule atomically; the parts that are not given stay
+    ///
+    /// The changed rule gets a new id. If clients would lose access, the command lists them, and asks for confirmation on a terminal.
+    Edit(edit::EditArgs),
     /// Import ACL rules from a Mosquitto or EMQX file
     ///
     /// First prints the rule that each line becomes, and the lines that cannot be converted.
@@ -152,6 +161,7 @@ impl AclArgs {
                 }
                 Ok(())
             }
+            Command::Edit(args) => args.run(node, json),
             Command::Import(args) => args.run(node, json),
             Command::Remove { ids, open, care } => {
                 let change = RuleChange {
@@ -198,10 +208,10 @@ fn list(node: &NodeHttp, who: Option<&str>, json: bool) -> anyhow::Result<()> {
     }
     if json {
         println!("{:#}", json!({ "rules": rules }));
-        return Ok(());
+    } else {
+        print!("{}", table(&rules));
     }
-    print!("{}", table(&rules));
-    Ok(())
+    check_quorum(node, rules.is_empty())
 }
 
 pub(super) fn table(rules: &[AclRule]) -> Table {

@@ -10,8 +10,9 @@ use magpie_admin::api::api_keys::{ApiKey, NewApiKey};
 use magpie_admin_client::NodeHttp;
 use serde_json::json;
 
-use super::paged::Paged;
+use super::paged::{Paged, check_quorum};
 use super::table::Table;
+use super::unseen::joined;
 
 /// The subcommands for API keys.
 #[derive(Args, Debug)]
@@ -110,7 +111,7 @@ impl ApiKeyArgs {
                     for key in keys {
                         let topics = match key.topics.is_empty() {
                             true => String::from("-"),
-                            false => key.topics.join(", "),
+                            false => joined(&key.topics),
                         };
                         let expires = match key.expires_ms {
                             None => String::from("never"),
@@ -122,6 +123,7 @@ impl ApiKeyArgs {
                     }
                     table
                 });
+                check_quorum(node, keys.rows().is_empty())?;
             }
         }
         Ok(())

@@ -7,15 +7,17 @@ use anyhow::{Context as _, bail, ensure};
 use clap::{Args, Subcommand};
 use magpie_access::{BanTarget, KeyHash};
 use magpie_admin::api::bans::{Ban, NewBan};
+use magpie_admin::api::disconnects::DisconnectPreview;
 use magpie_admin_client::NodeHttp;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::paged::Paged;
+use super::paged::{Paged, check_quorum};
 use super::preview::{Care, Preview};
 use super::table::Table;
+use super::unseen::visible;
 
-/// The field of a preview that names the listeners on which a ban of a key does not apply.
-const PROXIED: &str = "proxied_listeners";
+/// The fields of a preview that are warnings, which `--json` adds to its output.
+const WARNINGS: [&str; 2] = ["proxied_listeners", "existing"];
 
 /// The subcommands for bans.
 #[derive(Args, Debug)]
@@ -28,21 +30,16 @@ pub(super) struct BanArgs {
 enum Command {
     /// Add a ban, and close the connections that match it
     ///
-    /// First shows the clients that it disconnects, and asks for confirmation on a terminal.
+    /// First shows the clients that it disconnects and the ban that it replaces, and asks for confirmation on a terminal.
     Add {
         #[command(flatten)]
         target: Target,
         /// Duration, such as 30m, 1h or 7d; permanent by default
         #[arg(long = "for", value_name = "TIME", value_parser = humantime::parse_duration)]
         period: Option<Duration>,
-        /// A note for operators; clients do not see it
-        #[arg(
-            long,
-            default_value = "",
-            hide_default_value = true,
-            value_name = "TEXT"
-        )]
-        reason: String,
+        /// A note for operators; clients do not see it. By default, an existing ban keeps its note
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
         #[command(flatten)]
         care: Care,
     },
@@ -113,29 +110,26 @@ impl BanArgs {
                 care,
             } => {
                 let target = &target.text()?;
-                let preview = preview(node, target);
-                let proxied = preview
-                    .as_ref()
-                    .ok()
-                    .and_then(|it| it.json.get(PROXIED).cloned());
-                if !care.confirms(preview, json)? {
-                    return Ok(());
-                }
+                let effect = node.preview_ban(target).read();
+                let details = effect.as_ref().map(|it| json!(it)).unwrap_or_default();
+                let known = effect.as_ref().ok().and_then(|it| it.existing.as_ref());
+                let reason = reason.as_ref().or_else(|| Some(&known?.reason));
                 let ban = NewBan {
-                    reason: reason.clone(),
+                    reason: reason.cloned().unwrap_or_default(),
                     for_s: period.map(|period| period.as_secs().max(1)),
                     until_ms: None,
                 };
-                let added = node.add_ban(target, &ban).send()?;
-                match (json, proxied) {
-                    (false, _) => println!("{target} is banned"),
-                    (true, None) => println!("{added}"),
-                    // A script that asks for JSON has not seen the preview's warning.
-                    (true, Some(listeners)) => {
-                        let mut output: Value = serde_json::from_str(&added.to_string())?;
-                        output[PROXIED] = listeners;
-                        println!("{output:#}");
+                if !care.confirms(effect.map(|it| preview(it, target, &ban)), json)? {
+                    return Ok(());
+                }
+                let mut added = node.add_ban(target, &ban).send()?;
+                if json {
+                    for field in WARNINGS.into_iter().filter(|it| !details[it].is_null()) {
+                        added.json[field] = details[field].clone();
                     }
+                    println!("{added}");
+                } else {
+                    println!("{} is banned", visible(target));
                 }
                 Ok(())
             }
@@ -155,16 +149,24 @@ impl BanArgs {
     }
 }
 
-fn preview(node: &NodeHttp, target: &str) -> anyhow::Result<Preview> {
-    let effect = node.preview_ban(target).read()?;
+fn preview(effect: DisconnectPreview, target: &str, new: &NewBan) -> Preview {
     let stored = effect.target.clone();
+    let is_changed = |it: &&Ban| it.until_ms.or(new.for_s).is_some() || it.reason != new.reason;
+    let replaced = effect.existing.as_ref().filter(is_changed).map(|it| {
+        let end = it.until_ms.map(|ms| format!("for another {}", left(ms)));
+        let end = end.as_deref().unwrap_or("permanently");
+        format!("Warning: {stored} is already banned {end}, with the reason {:?}. The new ban replaces that one", it.reason)
+    });
     let mut preview = Preview::from(effect);
     // An address with bits beyond the prefix suggests a mistyped prefix, even if none of that network's clients is connected now.
     if stored.starts_with("network:") && !stored.eq_ignore_ascii_case(target) {
-        preview.text = format!("{target} bans all of {stored}.\n{}", preview.text);
-        preview.is_harmless = false;
+        preview.warn(&format!("{target} bans all of {stored}"));
     }
-    Ok(preview)
+    if let Some(replaced) = replaced {
+        preview.warn(&replaced);
+    }
+    preview.check_names([target]);
+    preview
 }
 
 fn list(node: &NodeHttp, limit: usize, after: Option<&str>, json: bool) -> anyhow::Result<()> {
@@ -177,7 +179,7 @@ fn list(node: &NodeHttp, limit: usize, after: Option<&str>, json: bool) -> anyho
         }
         table
     });
-    Ok(())
+    check_quorum(node, bans.rows().is_empty())
 }
 
 /// How long until then, by this machine's clock.

@@ -9,8 +9,8 @@ use magpie_admin_client::NodeHttp;
 use serde_json::json;
 
 use super::nodes::members;
-use super::paged::warn_missing;
-use super::table::Table;
+use super::paged::require_all;
+use super::table::{Table, or_dash};
 
 mod connections;
 mod show;
@@ -67,7 +67,12 @@ impl ClientsArgs {
         }
         // The name of the responding node, if the operator selected none.
         let mut only = None;
-        let ClientList { clients, total, .. } = match (&self.node, self.all_nodes) {
+        let ClientList {
+            clients,
+            total,
+            missing,
+            ..
+        } = match (&self.node, self.all_nodes) {
             (Some(name), _) => self.of_named(node, name)?,
             (None, true) => self.of_all(node)?,
             (None, false) => {
@@ -76,9 +81,13 @@ impl ClientsArgs {
                 self.of_named(node, &status.node_id)?
             }
         };
+        let missing = missing.unwrap_or_default();
         if json {
-            println!("{:#}", json!({ "clients": clients, "total": total }));
-            return Ok(());
+            println!(
+                "{:#}",
+                json!({ "clients": clients, "total": total, "missing": missing })
+            );
+            return require_all(&missing);
         }
         print!("{}", table(&clients));
         if total > clients.len() {
@@ -87,7 +96,7 @@ impl ClientsArgs {
         if let Some(name) = only {
             eprintln!("({name} only; --all-nodes shows the whole cluster)");
         }
-        Ok(())
+        require_all(&missing)
     }
 
     /// Fails if the named node does not respond, because an empty list would be wrong.
@@ -99,17 +108,15 @@ impl ClientsArgs {
         Ok(list)
     }
 
-    /// Warns of the nodes that do not respond.
     fn of_all(&self, node: &NodeHttp) -> anyhow::Result<ClientList> {
         let up = members(node)?.iter().filter(|it| it.state == "up").count();
-        let list = self.read(node, &Targets::ALL, self.limit.saturating_mul(up.max(1)))?;
-        list.missing.iter().flatten().for_each(warn_missing);
-        Ok(list)
+        self.read(node, &Targets::ALL, self.limit.saturating_mul(up.max(1)))
     }
 
     /// The first `limit` clients of the nodes that `scope` selects, as one page.
     fn read(&self, node: &NodeHttp, scope: &Targets, limit: usize) -> anyhow::Result<ClientList> {
         let mut clients = Vec::new();
+        let mut missing = Vec::new();
         let mut after = None;
         loop {
             let query = Params {
@@ -129,7 +136,10 @@ impl ClientsArgs {
             };
             let mut page = node.clients(&query).read()?;
             clients.append(&mut page.clients);
+            missing.extend(page.missing.take().into_iter().flatten());
+            missing.dedup();
             if page.next.is_none() || clients.len() >= limit {
+                page.missing = Some(missing);
                 return Ok(ClientList { clients, ..page });
             }
             after = page.next;
@@ -149,6 +159,7 @@ fn table(clients: &[Client]) -> Table {
         "RECEIVED",
         "SENT",
         "QUEUED",
+        "IN FLIGHT",
     ]);
     for client in clients {
         table.row([
@@ -162,6 +173,7 @@ fn table(clients: &[Client]) -> Table {
             &client.messages_received,
             &client.messages_sent,
             &client.waiting,
+            &or_dash(client.inflight),
         ]);
     }
     table

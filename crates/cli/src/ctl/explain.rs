@@ -4,6 +4,7 @@ use clap::Args;
 use magpie_admin::api::explain::{Explanation, Params};
 use magpie_admin_client::NodeHttp;
 
+use super::paged::check_quorum;
 use super::{acl, membership};
 
 /// The request to check.
@@ -32,7 +33,7 @@ impl ExplainArgs {
         let answer = node.explain(&query).send()?;
         if json {
             println!("{answer}");
-            return Ok(());
+            return check_quorum(node, false);
         }
         let Explanation {
             allowed,
@@ -47,6 +48,6 @@ impl ExplainArgs {
         if !memberships.is_empty() {
             print!("{}", membership::table(&memberships));
         }
-        Ok(())
+        check_quorum(node, false)
     }
 }

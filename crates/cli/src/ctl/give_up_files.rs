@@ -5,7 +5,7 @@ use clap::Args;
 use magpie_admin::api::missing_files::GivenUpFiles;
 use magpie_admin_client::NodeHttp;
 
-use super::paged::warn_missing;
+use super::paged::require_all;
 use super::question::{can_be_asked, confirm};
 
 /// The confirmation.
@@ -30,14 +30,13 @@ impl GiveUpFilesArgs {
             partitions,
             missing,
         } = response.parse()?;
-        missing.iter().for_each(warn_missing);
         if json {
             println!("{response}");
-        } else if partitions.is_empty() {
-            println!("no node waits for a file");
-        } else {
+        } else if !partitions.is_empty() {
             println!("gave up the missing files of partitions {partitions:?}");
+        } else if missing.is_empty() {
+            println!("no node waits for a file");
         }
-        Ok(())
+        require_all(&missing)
     }
 }

@@ -1,9 +1,10 @@
 //! Lists that the API gives in pages.
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use magpie_admin::api::MissingNode;
 use magpie_admin::api::page::Page;
-use magpie_admin_client::Call;
+use magpie_admin::api::target::Targets;
+use magpie_admin_client::{Call, NodeHttp};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
@@ -31,6 +32,35 @@ pub(super) fn warn_missing(missing: &MissingNode) {
     );
 }
 
+/// Call this after printing a result that lacks the part of these nodes.
+///
+/// # Errors
+/// There is such a node. A script must not take the part for the whole.
+pub(super) fn require_all(missing: &[MissingNode]) -> anyhow::Result<()> {
+    missing.iter().for_each(warn_missing);
+    ensure!(
+        missing.is_empty(),
+        "not all nodes have responded; retrying is safe"
+    );
+    Ok(())
+}
+
+/// Call this after printing a node's own copy of users, rules, bans or keys. Without a quorum, that
+/// is the last known state, which operators need.
+///
+/// # Errors
+/// The copy may be outdated, and it is empty.
+pub(super) fn check_quorum(node: &NodeHttp, is_empty: bool) -> anyhow::Result<()> {
+    let status = node.status(&Targets::default()).read();
+    let mut groups = status.iter().flat_map(|it| &it.groups);
+    if groups.any(|it| it.group == "control" && !it.has_quorum) {
+        let what = "the node has no quorum, so it may lack recent changes; run magpie ctl status";
+        ensure!(!is_empty, what);
+        eprintln!("magpie: warning: {what}");
+    }
+    Ok(())
+}
+
 impl<T: DeserializeOwned + Serialize> Paged<T> {
     /// Reads at most `limit` rows behind `after`, from the field `name` of each page.
     pub(super) fn read<const MAX: usize, R: DeserializeOwned>(
@@ -39,6 +69,7 @@ impl<T: DeserializeOwned + Serialize> Paged<T> {
         after: Option<&str>,
         request: impl Fn(Page<MAX>) -> Call<R>,
     ) -> anyhow::Result<Self> {
+        ensure!(limit > 0, "--limit must be at least 1");
         let mut rows = Vec::new();
         let mut next = after.map(ToOwned::to_owned);
         let mut missing: Option<Vec<MissingNode>> = None;
@@ -79,10 +110,13 @@ impl<T: DeserializeOwned + Serialize> Paged<T> {
         &self.rows
     }
 
-    /// Prints the rows as JSON or as a table, and names the nodes that did not answer.
+    /// As [`require_all`], for a list that several nodes are asked for.
+    pub(super) fn require_all(&self) -> anyhow::Result<()> {
+        require_all(self.missing.as_deref().unwrap_or_default())
+    }
+
+    /// Prints the rows as JSON or as a table.
     pub(super) fn print(&self, json: bool, table: impl FnOnce(&[T]) -> Table) {
-        let missing = self.missing.iter().flatten();
-        missing.for_each(warn_missing);
         if json {
             let mut output = json!({ self.name: self.rows, "next": self.next });
             if let Some(missing) = &self.missing {

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::question::{can_be_asked, confirm};
 use super::table::Table;
+use super::unseen;
 
 /// Clients that are shown; `--dry-run --json` has more.
 pub(super) const SHOWN_MAX: usize = 20;
@@ -28,6 +29,25 @@ pub(super) struct Preview {
     pub(super) json: Value,
     /// Whether the change is made without showing its effect.
     pub(super) is_harmless: bool,
+}
+
+impl Preview {
+    /// Puts a remark before the effect, and makes the command ask.
+    pub(super) fn warn(&mut self, remark: &str) {
+        self.text = format!("{remark}.\n{}", self.text);
+        self.is_harmless = false;
+    }
+
+    /// Warns of the names that are not what they look like.
+    pub(super) fn check_names<'a>(&mut self, names: impl IntoIterator<Item = &'a str>) {
+        for warning in names
+            .into_iter()
+            .filter_map(unseen::warning)
+            .take(SHOWN_MAX)
+        {
+            self.warn(&format!("Warning: {warning}"));
+        }
+    }
 }
 
 impl Care {

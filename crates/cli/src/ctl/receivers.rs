@@ -41,6 +41,6 @@ impl ReceiversArgs {
             }
             table
         });
-        Ok(())
+        receivers.require_all()
     }
 }

@@ -24,6 +24,9 @@ enum Command {
         /// Only topics that this filter matches
         #[arg(default_value = "#", value_name = "FILTER")]
         filter: String,
+        /// All topics, including those that begin with $, which # does not match
+        #[arg(long, conflicts_with = "filter")]
+        all: bool,
         /// Maximum number of entries
         #[arg(long, default_value_t = 100, value_name = "N")]
         limit: usize,
@@ -38,6 +41,8 @@ enum Command {
         topic: String,
     },
     /// Remove a retained message
+    ///
+    /// Exits with 1 if the message is removed, but a limit has kept that from a sink.
     Clear {
         /// Topic Name
         #[arg(value_name = "TOPIC")]
@@ -50,9 +55,16 @@ impl RetainedArgs {
         match &self.command {
             Command::List {
                 filter,
+                all,
                 limit,
                 after,
-            } => list(node, filter, *limit, after.as_deref(), json),
+            } => list(
+                node,
+                (!all).then_some(filter),
+                *limit,
+                after.as_deref(),
+                json,
+            ),
             Command::Show { topic } => show(node, topic, json),
             Command::Clear { topic } => clear(node, topic, json),
         }
@@ -61,14 +73,15 @@ impl RetainedArgs {
 
 fn list(
     node: &NodeHttp,
-    filter: &str,
+    filter: Option<&String>,
     limit: usize,
     after: Option<&str>,
     json: bool,
 ) -> anyhow::Result<()> {
     let messages = Paged::read("messages", limit, after, |page: Page<LIMIT_MAX>| {
         node.retained_messages(&Params {
-            filter: Some(filter.to_owned()),
+            filter: filter.cloned(),
+            all: filter.is_none().then_some(true),
             limit: page.limit,
             after: page.after,
             payloads: None,
@@ -96,8 +109,11 @@ fn show(node: &NodeHttp, topic: &str, json: bool) -> anyhow::Result<()> {
 }
 
 fn clear(node: &NodeHttp, topic: &str, json: bool) -> anyhow::Result<()> {
-    if node.clear_retained(topic).send_if_found()?.is_none() {
+    let Some(response) = node.clear_retained(topic).send_if_found()? else {
         bail!("there is no retained message of topic \"{topic}\"");
+    };
+    if let Some(partly) = response.parse()? {
+        bail!(partly.warning);
     }
     if json {
         println!("{:#}", json!({ "cleared": topic }));

@@ -8,7 +8,7 @@ use magpie_admin::api::sessions::Session;
 use magpie_admin_client::NodeHttp;
 use serde_json::json;
 
-use super::paged::Paged;
+use super::paged::{Paged, require_all};
 use super::table::{Table, or_dash};
 
 /// Session Expiry Interval of a session that never expires.
@@ -77,15 +77,16 @@ fn list(node: &NodeHttp, limit: usize, after: Option<&str>, json: bool) -> anyho
         }
         table
     });
-    Ok(())
+    sessions.require_all()
 }
 
 fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<()> {
+    let response = node.session(client).send()?;
+    let session = response.parse()?;
     if json {
-        println!("{}", node.session(client).send()?);
-        return Ok(());
+        println!("{response}");
+        return require_all(&session.missing);
     }
-    let session = node.session(client).read()?;
     let mut table = Table::new(&[
         "CLIENT",
         "CONNECTED TO",
@@ -113,7 +114,9 @@ fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<()> {
     for it in &session.subscriptions {
         table.row([&it.filter, &it.qos, &or_dash(it.id), &state(it.resting)]);
     }
-    println!("{table}");
+    if session.missing.is_empty() {
+        println!("{table}");
+    }
     let mut table = Table::new(&["PARTITION", "DONE UP TO", "DONE ABOVE"]);
     for cursor in &session.cursors {
         let floor = cursor.floor_id.as_ref().unwrap_or(&cursor.floor);
@@ -133,7 +136,7 @@ fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<()> {
         }
         println!("{table}");
     }
-    Ok(())
+    require_all(&session.missing)
 }
 
 fn delete(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<()> {

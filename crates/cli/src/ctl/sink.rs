@@ -13,9 +13,10 @@ use magpie_audit::escape;
 use serde_json::json;
 
 use super::history::warn;
-use super::question::{can_be_asked, confirm};
+use super::question::{accept_risk, can_be_asked, confirm};
 use super::sessions::last_seen;
 use super::table::Table;
+use super::unseen::joined;
 use options::{Options, Setting};
 
 /// Covers the test of the destination, and the wait for all partitions.
@@ -59,6 +60,9 @@ enum Command {
         /// Remove these settings
         #[arg(long, value_name = "SETTING", value_delimiter = ',')]
         clear: Vec<Setting>,
+        /// Send the stored secrets, headers and logins to a new host too, without asking
+        #[arg(short, long)]
+        yes: bool,
     },
     /// List the sinks with their lag and last error
     List,
@@ -112,8 +116,12 @@ impl SinkArgs {
                 name,
                 options,
                 clear,
+                yes,
             } => {
                 let settings = options.settings(clear)?;
+                if !yes {
+                    confirm_new_origin(node, name, &settings)?;
+                }
                 return print(&node.set_sink(name, &settings).send()?, json);
             }
             Command::List => return list(node, json),
@@ -139,6 +147,47 @@ impl SinkArgs {
     }
 }
 
+/// Asks before a stored credential goes to another scheme, host or port.
+fn confirm_new_origin(node: &NodeHttp, name: &str, new: &SinkSettings) -> anyhow::Result<()> {
+    let Some(url) = &new.url else { return Ok(()) };
+    let mut sinks = node.sinks().read()?.sinks.into_iter();
+    let Some(old) = sinks.find(|it| it.name == name && origin(&it.url) != origin(url)) else {
+        return Ok(());
+    };
+    let keeps = |password: &Option<String>, owner: &Option<String>| {
+        password.is_none() && owner.as_deref() != Some("")
+    };
+    let credentials = [
+        ("secrets", old.secret_count > 0 && new.secrets.is_none()),
+        (
+            "headers",
+            !old.header_names.is_empty() && new.headers.is_none(),
+        ),
+        (
+            "sasl",
+            old.sasl_mechanism.is_some() && keeps(&new.sasl_password, &new.sasl_mechanism),
+        ),
+        (
+            "login",
+            old.username.is_some() && keeps(&new.password, &new.username),
+        ),
+    ];
+    let kept = Vec::from_iter(credentials.iter().filter(|it| it.1).map(|it| it.0)).join(",");
+    if kept.is_empty() {
+        return Ok(());
+    }
+    accept_risk(&format!(
+        "the credentials for {} would be used for the new address too. To prevent that, give new ones, or add --clear {kept}",
+        origin(&old.url)
+    ))
+}
+
+/// The scheme, the hosts and the ports of a URL.
+fn origin(url: &str) -> String {
+    let parts = Vec::from_iter(url.split(['/', '?', '#']).take(3));
+    parts.join("/").to_ascii_lowercase()
+}
+
 /// Prints a sink that was added or changed.
 fn print(response: &Answer<Sink>, json: bool) -> anyhow::Result<()> {
     let sink = response.parse()?;
@@ -160,7 +209,7 @@ fn print(response: &Answer<Sink>, json: bool) -> anyhow::Result<()> {
     println!(
         "the sink {} sends the QoS {levels} messages of {} to {}{signed}; its backlog may take {}\nit skips {skipped} the topics in direct_filters; `magpie ctl sink list` counts them",
         sink.name,
-        escape(&sink.filters.join(", ")),
+        joined(&sink.filters),
         escape(&sink.url),
         ByteSize(sink.bytes_max)
     );
@@ -220,7 +269,7 @@ fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         table.row([
             &sink.name,
             &sink.state,
-            &sink.filters.join(", "),
+            &joined(&sink.filters),
             &sink.url,
             &sink.lag_messages,
             &(sink.lag_ms / 1000),
@@ -327,7 +376,8 @@ fn remove(node: &NodeHttp, name: &str, yes: bool) -> anyhow::Result<()> {
         let mut sinks = node.sinks().read()?.sinks.into_iter();
         let sink = sinks.find(|sink| sink.name == name).ok_or_else(absent)?;
         confirm(&format!(
-            "This deletes the sink {name} with its secrets and its backlog of {} undelivered messages. Continue?",
+            "This deletes the sink {name} with its secrets and its backlog of {}{} undelivered messages. Continue?",
+            if sink.complete { "" } else { "at least " },
             sink.lag_messages
         ))?;
     }

@@ -2,13 +2,13 @@
 
 use std::fmt;
 
-use magpie_audit::escape;
+use super::unseen::visible;
 
 /// A longer cell does not widen its column. It is printed whole, since the operator may need it for the next command, and shifts the rest of
 /// its own row.
 const COLUMN_WIDTH_MAX: usize = 64;
 
-/// Rows under a header, with control characters escaped. Numeric columns are right-aligned.
+/// Rows under a header, with the characters escaped that would not be seen. Numeric columns are right-aligned.
 pub(crate) struct Table {
     header: Vec<&'static str>,
     rows: Vec<Vec<String>>,
@@ -24,9 +24,7 @@ impl Table {
 
     /// Adds a row with one cell for each column.
     pub(crate) fn row<const N: usize>(&mut self, cells: [&dyn fmt::Display; N]) {
-        let cells = cells
-            .iter()
-            .map(|cell| escape(&cell.to_string()).into_owned());
+        let cells = cells.iter().map(|cell| visible(&cell.to_string()));
         self.rows.push(cells.collect());
     }
 }

@@ -4,14 +4,12 @@ use bytesize::ByteSize;
 use magpie_admin::api::top::TopList;
 use magpie_admin_client::NodeHttp;
 
+use super::paged::require_all;
 use super::table::{Table, or_dash};
 
 pub(super) fn top(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
     let answer = node.top().send()?;
     let list = answer.parse()?;
-    for missing in &list.missing {
-        eprintln!("magpie: warning: {} {}", missing.node, missing.error);
-    }
     for limit in &list.limits {
         if !limit.missing_partitions.is_empty() {
             eprintln!(
@@ -25,7 +23,7 @@ pub(super) fn top(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
     } else {
         print!("{}", table(&list));
     }
-    Ok(())
+    require_all(&list.missing)
 }
 
 fn table(list: &TopList) -> Table {

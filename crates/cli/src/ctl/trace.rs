@@ -12,6 +12,8 @@ use magpie_audit::escape;
 use magpie_client::reason_in_words;
 use magpie_codec::ReasonCode;
 
+use super::unseen::visible;
+
 /// Added to the duration of the trace, for the last lines to arrive.
 const GRACE: Duration = Duration::from_secs(15);
 
@@ -95,7 +97,7 @@ fn event_text(node: &str, event: &TraceEvent) -> String {
     let mut text = format!(
         "{}  {node}  {}  {}",
         time(event.at_ms),
-        event.client,
+        visible(&event.client),
         event.event
     );
     for word in event
@@ -104,7 +106,7 @@ fn event_text(node: &str, event: &TraceEvent) -> String {
         .chain(&event.topic)
         .chain(&event.filters)
     {
-        text += &format!(" {word}");
+        text += &format!(" {}", visible(word));
     }
     let details = details(event);
     if !details.is_empty() {

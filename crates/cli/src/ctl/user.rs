@@ -18,7 +18,7 @@ use serde_json::json;
 
 use self::import::ImportArgs;
 use super::lockout;
-use super::paged::Paged;
+use super::paged::{Paged, check_quorum};
 use super::preview::{Care, Preview};
 use super::table::Table;
 
@@ -296,5 +296,5 @@ fn list(node: &NodeHttp, limit: usize, after: Option<&str>, json: bool) -> anyho
         }
         table
     });
-    Ok(())
+    check_quorum(node, users.rows().is_empty())
 }

@@ -418,6 +418,12 @@ impl Snapshot {
         Ok((changed != Changed::Absent).then_some(tables.now))
     }
 
+    /// The ban of exactly this target. It may have expired.
+    #[must_use]
+    pub fn ban(&self, target: &BanTarget) -> Option<&Ban> {
+        self.bans.get(target)
+    }
+
     /// Returns up to `limit` bans that follow `after`, ordered by target. It includes expired bans that have not been removed yet.
     #[must_use]
     pub fn bans_after(&self, after: Option<&BanTarget>, limit: usize) -> Vec<(&BanTarget, &Ban)> {

@@ -59,6 +59,9 @@ pub(crate) struct ConnectInfo {
     pub(crate) packet_bytes_max: Option<NonZeroU32>,
     pub(crate) has_prompt_will: bool,
     pub(crate) has_assigned_id: bool,
+    /// The unacknowledged deliveries. Only the task writes. It is here because it fits into this
+    /// struct's padding, and every idle connection pays for the size of a handle.
+    pub(crate) inflight: AtomicU16,
 }
 
 /// Counts one connection's Application Messages. Only its task writes.
@@ -109,6 +112,8 @@ pub struct ClientInfo {
     pub waiting: usize,
     /// Bytes queued in its mailbox.
     pub waiting_bytes: usize,
+    /// QoS 1 and 2 deliveries that the client has not acknowledged.
+    pub inflight: u16,
     /// When data was last read from the client, in Unix milliseconds.
     pub heard_ms: u64,
 }
@@ -173,6 +178,14 @@ impl Handle {
         let lasting_kib = u16::try_from(lasting_bytes >> 10).unwrap_or(u16::MAX);
         self.backlog_bytes.store(backlog, Ordering::Relaxed);
         self.lasting_kib.store(lasting_kib, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn set_inflight(&self, count: usize) {
+        if let Some(connect) = self.connect.get() {
+            let count = u16::try_from(count).unwrap_or(u16::MAX);
+            connect.inflight.store(count, Ordering::Relaxed);
+        }
     }
 
     /// Records the persistent session. Only the first call has an effect.
@@ -305,6 +318,7 @@ impl Handle {
             bytes_sent: count(&self.traffic.sent_bytes),
             waiting: held.messages,
             waiting_bytes: held.bytes,
+            inflight: connect.inflight.load(Ordering::Relaxed),
             heard_ms: self.heard_ms(),
         })
     }
@@ -324,6 +338,7 @@ impl Handle {
             packet_bytes_max: None,
             has_prompt_will: false,
             has_assigned_id: false,
+            inflight: AtomicU16::default(),
         });
         Arc::new(handle)
     }

@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::{NodeHttp, RESPONSE_BYTES_MAX, Response, json, request};
+use crate::{NodeHttp, RESPONSE_BYTES_MAX, Response, request, text};
 
 /// A request that is not sent yet. `T` is the type of its response.
 #[must_use]
@@ -139,7 +139,13 @@ impl<T: DeserializeOwned> Call<T> {
         let response = self.node.accepted(response)?;
         let json = match self.method {
             Method::GET => self.node.parse(response)?,
-            _ => json(response).unwrap_or_default(),
+            // A web server that is no node may answer any request with 200.
+            _ => {
+                let unknown = "it is unknown whether the change was made";
+                let text = text(response).context(unknown)?;
+                let json = if text.is_empty() { "null" } else { &text };
+                self.node.parse_text(json).context(unknown)?
+            }
         };
         Ok(Answer {
             json,

@@ -197,7 +197,11 @@ impl NodeHttp {
     fn parse<T: DeserializeOwned>(&self, response: Response) -> anyhow::Result<T> {
         let text = text(response)
             .with_context(|| format!("cannot read the response of {}", self.address))?;
-        serde_json::from_str(&text).with_context(|| {
+        self.parse_text(&text)
+    }
+
+    fn parse_text<T: DeserializeOwned>(&self, text: &str) -> anyhow::Result<T> {
+        serde_json::from_str(text).with_context(|| {
             format!(
                 "{} sent a response of an incompatible version, or is no node's HTTP port",
                 self.address

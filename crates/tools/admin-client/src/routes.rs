@@ -84,7 +84,7 @@ routes! {
     fn dump() = POST "/dump", body: dump::DumpRequest => Value;
     fn retained_messages() = GET "/retained", query: retained::Params => Value;
     fn retained(topic) = GET "/retained/{topic}" => retained::RetainedDetails;
-    fn clear_retained(topic) = DELETE "/retained/{topic}" => ();
+    fn clear_retained(topic) = DELETE "/retained/{topic}" => Option<retained::PartlyCleared>;
     fn erase_message(topic, id) = DELETE "/messages/{topic}/{id}", query: erasures::Params
         => erasures::ErasedMessages;
     fn erase_topic(topic) = DELETE "/messages/{topic}", query: erasures::Params
@@ -137,6 +137,7 @@ routes! {
     fn rules() = GET "/acl", query: acl::Params => acl::RuleList;
     fn add_rule() = POST "/acl", body: acl::NewRule => Value;
     fn add_rules() = POST "/acl", body: [Rule] => Value;
+    fn replace_rule(id) = PUT "/acl/{id}", body: acl::NewRule => acl::AclRule;
     fn remove_rule(id) = DELETE "/acl/{id}", query: acl::RemovalParams => acl::RemovedRule;
     fn preview_rules() = POST "/acl/preview", query: Targets, body: acl::preview::RuleChange
         => acl::preview::AclPreview;

@@ -1,44 +1,19 @@
 """Previews, confirmations and refusals of `magpie ctl`, on a terminal and in scripts."""
 
 import json
-import os
-import pty
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import packets
+from administration.guards.terminal import QUESTION, ctl, says
 from kit.load import Load
 from kit.mqtt.blocking import Client
 from kit.webhook import receiving
 from report import wait_until
 
 pytestmark = pytest.mark.release
-
-QUESTION = "[y/N]"
-
-
-def ctl(node, line, code=0, answer=None):
-    """Runs `magpie ctl`, checks its exit code, and returns its output. With an `answer`, it runs on a terminal where that is typed."""
-    if answer is None:
-        done = node.ctl(*line.split(), code=code, stdin="password\n", env={}, seconds=90)
-        return done.stdout + done.stderr
-    ours, theirs = pty.openpty()
-    os.write(ours, f"{answer}\n".encode())
-    done = subprocess.run([node.magpie, "ctl", *line.split()], stdin=theirs, stdout=theirs, stderr=theirs, env=node.ctl_variables, timeout=90, check=False)
-    os.write(theirs, b"\0")
-    text = ""
-    while not text.endswith("\0"):
-        text += os.read(ours, 65536).decode()
-    os.close(ours)
-    os.close(theirs)
-    assert done.returncode == code, f"ctl {line}: {text}"
-    return text
-
-
-def says(text, *parts):
-    assert [part for part in parts if part not in text] == [], text
 
 
 def is_connected(client):

@@ -59,6 +59,8 @@ def test_all_nodes_agree_on_access(operator: Operator) -> None:
     operator.always("GET /users", column("users", "name"), ["ann"])
     rule = operator.ctl("acl add deny publish closed --user ann")["id"]
     operator.always("explain publish ann closed", itemgetter("allowed"), False)
+    rule = operator.ctl(f"acl edit {rule} --action subscribe")["id"]
+    operator.always("explain subscribe ann closed", column("rules", "id"), [rule])
     operator.ctl(f"acl remove {rule}")
     (operator.home / "acl").write_text("user ann\ntopic read news\n")
     operator.run("acl import acl --yes")

@@ -49,7 +49,7 @@ def test_a_dead_node_is_named_and_removed(operator: Operator) -> None:
     operator.await_serving(operator.nodes[:3])
     operator.devices.await_connected()
     operator.refuses("reload --all-nodes", "node4 may not have reloaded")
-    assert column("missing", "node")(operator.ctl("give-up-files --yes")) == ["node4"]
+    operator.refuses("give-up-files --yes", "incomplete: node4")
     operator.always("clients --all-nodes", column("clients", "id"), IDS)
     operator.always("status --all-nodes", column("groups", "leading"), [True] * (PARTITIONS + 1))
     operator.ctl("remove node4")

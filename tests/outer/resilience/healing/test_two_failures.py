@@ -97,7 +97,7 @@ def test_nine_nodes_lose_two_and_refuse_only_what_needs_their_partitions(magpie,
             client.disconnect()
         assert f"unavailable partitions: {lost[0]}" in alive[0].ctl("status").stdout
         assert "is unavailable until" in alive[0].ctl("sessions", "list", code=1).stderr
-        receivers = alive[0].ctl("receivers", lost_topic)
+        receivers = alive[0].ctl("receivers", lost_topic, code=1)
         assert "the cluster could not run the query: partition" in receivers.stdout + receivers.stderr
         require_service(spared)
 

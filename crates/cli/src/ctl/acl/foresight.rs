@@ -66,10 +66,18 @@ impl Care {
         change: &RuleChange,
         json: bool,
     ) -> anyhow::Result<bool> {
-        let preview = Foresight::ask(node, change).map(|foresight| Preview {
-            text: foresight.text(),
-            json: foresight.json(),
-            is_harmless: foresight.is_harmless(),
+        let preview = Foresight::ask(node, change).map(|foresight| {
+            let mut preview = Preview {
+                text: foresight.text(),
+                json: foresight.json(),
+                is_harmless: foresight.is_harmless(),
+            };
+            let names = change
+                .add
+                .iter()
+                .flat_map(|it| [&it["who"], &it["pattern"]]);
+            preview.check_names(names.filter_map(Value::as_str));
+            preview
         });
         self.confirms(preview, json)
     }

@@ -10,7 +10,7 @@ use magpie_admin_client::NodeHttp;
 use serde_json::json;
 
 use super::{connections, table};
-use crate::ctl::paged::{Paged, warn_missing};
+use crate::ctl::paged::{Paged, require_all};
 use crate::ctl::sessions::state;
 use crate::ctl::table::{Table, or_dash};
 
@@ -49,11 +49,10 @@ pub(super) fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<
     // One that is found is on no other node.
     let missing = page.missing.filter(|_| connected.is_none());
     let missing = missing.unwrap_or_default();
-    missing.iter().for_each(warn_missing);
     if json {
         let output = json!({ "client": connected, "subscriptions": subscriptions, "connections": ended.map(|it| it.connections), "missing": missing });
         println!("{output:#}");
-        return Ok(());
+        return require_all(&missing);
     }
     match (connected, &missing[..]) {
         (Some(connected), _) => {
@@ -80,7 +79,7 @@ pub(super) fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<
     if let Some(ended) = &ended {
         connections::print(ended);
     }
-    Ok(())
+    require_all(&missing)
 }
 
 fn subscription_table(subscriptions: &[Subscription]) -> Table {

@@ -17,6 +17,7 @@ use toml::de::{DeTable, DeValue, ValueDeserializer};
 
 use super::units;
 use crate::ctl::import::{name, read_text};
+use crate::ctl::unseen;
 
 const FILE_BYTES_MAX: usize = 16 << 20;
 const REFERENCE: &str = "{ env = \"VARIABLE\" } or { file = \"PATH\" }";
@@ -115,7 +116,10 @@ impl File {
         for (key, value) in table {
             let at = key.span().start;
             let key: &str = key.get_ref();
-            self.warn(at, confusable::find_invisible(key));
+            self.warn(
+                at,
+                confusable::find_invisible(key).or_else(|| unseen::warning(key)),
+            );
             let value = self.value(value, &format!("{prefix}{key}"), role.of_child(key))?;
             let fields = match (role, value) {
                 (Role::Settings, Value::Object(nested)) => {
@@ -175,7 +179,10 @@ impl File {
             )),
             DeValue::Table(table) => self.table(table, &format!("{path}."), role),
             DeValue::String(text) => {
-                self.warn(at, text.lines().find_map(confusable::find_invisible));
+                let is_name = path.starts_with("acl[") || path.ends_with(']');
+                let padded = || unseen::warning(text).filter(|_| is_name);
+                let invisible = text.lines().find_map(confusable::find_invisible);
+                self.warn(at, invisible.or_else(padded));
                 Ok(text.as_ref().into())
             }
             DeValue::Datetime(time) => Ok(time.to_string().into()),

@@ -9,6 +9,7 @@ use magpie_audit::escape;
 use serde_json::{Value, json};
 
 use super::units;
+use crate::ctl::unseen::visible;
 
 /// An empty section is written too, so that a comparison covers it.
 pub(super) fn file(configuration: &Value) -> String {
@@ -51,7 +52,7 @@ pub(super) fn differences(differences: &[Difference]) -> String {
         text += &format!(
             "{sign} {}: {}{remark}\n",
             difference.section,
-            escape(&difference.name)
+            visible(&difference.name)
         );
         for change in &difference.fields {
             text += &format!("    {}", assignment(&change.field, &change.to));

@@ -131,6 +131,7 @@ fn payload(message: &Value) -> String {
     let label = amends.unwrap_or_default() + label;
     match text.char_indices().nth(PAYLOAD_CHARS_MAX) {
         Some((end, _)) => format!("{label}{}... (--json shows all)", &text[..end]),
+        None if text.is_empty() => label.trim_end().to_owned(),
         None => format!("{label}{text}"),
     }
 }

@@ -6,7 +6,7 @@ use magpie_admin::api::erase::Params;
 use magpie_admin_client::NodeHttp;
 
 use crate::ctl::erasure::{ERASE_WITHIN, outcome};
-use crate::ctl::paged::{Paged, warn_missing};
+use crate::ctl::paged::{Paged, require_all};
 use crate::ctl::question::{can_be_asked, confirm};
 use crate::ctl::sessions::last_seen;
 use crate::ctl::table::{Table, or_dash};
@@ -62,7 +62,7 @@ pub(super) fn list(
         }
         table
     });
-    Ok(())
+    devices.require_all()
 }
 
 pub(super) fn erase(node: &NodeHttp, args: &EraseArgs, json: bool) -> anyhow::Result<()> {
@@ -83,10 +83,9 @@ pub(super) fn erase(node: &NodeHttp, args: &EraseArgs, json: bool) -> anyhow::Re
     };
     let response = node.within(ERASE_WITHIN).erase_user(name, &query).send()?;
     let erased = response.parse()?;
-    erased.missing.iter().for_each(warn_missing);
     if json {
         println!("{response}");
-        return Ok(());
+        return require_all(&erased.missing);
     }
     println!(
         "{} sessions of {name} are deleted, and {} connections closed",
@@ -99,5 +98,5 @@ pub(super) fn erase(node: &NodeHttp, args: &EraseArgs, json: bool) -> anyhow::Re
     if let Some(messages) = &erased.messages {
         println!("the messages that {name} sent are {}", outcome(messages));
     }
-    Ok(())
+    require_all(&erased.missing)
 }

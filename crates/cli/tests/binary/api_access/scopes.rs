@@ -125,6 +125,7 @@ const EXPECTED: [(&str, &[&str]); 8] = [
             "POST /sinks/{name}/resume",
             "POST /sinks/{name}/skip",
             "POST /acl",
+            "PUT /acl/{id}",
             "DELETE /acl/{id}",
             "DELETE /lowest-iat",
             "DELETE /users/{name}/revocation",

@@ -173,6 +173,8 @@ fn access_control(api: &mut Api) {
     api.call("POST /acl", &json!([rule("b"), rule("c")]), 201);
     api.list("GET /acl?limit=1", "rules");
     api.list("GET /explain?action=subscribe&topic=secret%2Fa", "rules");
+    let id = api.call(&format!("PUT /acl/{id}"), &rule("d"), 200)["id"].clone();
+    api.call("PUT /acl/999", &rule("e"), 404);
     api.call(&format!("DELETE /acl/{id}"), &NO_BODY, 200);
     api.call("DELETE /acl/999", &NO_BODY, 404);
     api.call("DELETE /acl/first", &NO_BODY, 400);
@@ -342,6 +344,17 @@ fn sinks(api: &mut Api) {
     api.call("POST /sinks/a/skip", &json!({ "message_id": id }), 204);
     api.delete("/sinks/a", 204);
     api.call("PUT /sinks/a", &json!({}), 404);
+
+    let full =
+        json!({ "filters": ["full"], "url": sink["url"], "bytes_max": 64 << 10, "probe": false });
+    api.call("POST /sinks/full", &full, 201);
+    let large = json!({ "topic": "full", "payload": "x".repeat(60 << 10), "retain": true });
+    until("the sink has used up its budget", || {
+        api.call("POST /publish", &large, 200);
+        api.http.get("/sinks")["sinks"][0]["suspended"] == true
+    });
+    api.delete("/retained/full", 200);
+    api.delete("/sinks/full", 204);
 }
 
 fn trace(api: &mut Api) {

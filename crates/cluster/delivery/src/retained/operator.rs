@@ -14,6 +14,13 @@ use super::Retained;
 const ROWS_MAX: usize = 1000;
 
 impl Retained {
+    /// The filter for a [`list`](Self::list) of all topics. Unlike `#`, it includes those that
+    /// begin with `$`.
+    #[must_use]
+    pub fn every_topic() -> TopicFilter {
+        TopicFilter::from_static(super::read::EVERY_TOPIC)
+    }
+
     /// Lists up to `limit` (at most 1000) retained messages whose topics match `filter` and sort after `after`, ordered by topic, and
     /// returns whether there may be more. The result includes messages published before this call, at any QoS.
     ///

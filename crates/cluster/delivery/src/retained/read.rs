@@ -31,6 +31,10 @@ const APPLIED_WITHIN: Duration = Duration::from_secs(2);
 /// Filters of more bytes than this are not sent to the leader to be tested.
 const TESTED_BYTES_MAX: usize = 256 << 10;
 
+/// See [`Retained::every_topic`](super::Retained::every_topic). No subscription reads with this
+/// filter, because shared ones get no retained messages. An earlier release reads it as `#`.
+pub(super) const EVERY_TOPIC: &str = "$share/$all/#";
+
 /// A retained message.
 pub struct RetainedItem {
     /// The message, with `retain` set.
@@ -203,8 +207,12 @@ fn scan(
     after: Option<&TopicName>,
     found: &mut Vec<Retained>,
 ) -> Option<TopicName> {
+    let is_every_topic = filter.as_str() == EVERY_TOPIC;
     for (examined, (topic, message)) in (1..).zip(state.retained().scan(filter, after)) {
-        found.extend(message);
+        found.extend(message.or_else(|| {
+            let exact = is_every_topic.then(|| TopicFilter::try_from(topic.as_str()))?;
+            state.retained().scan(&exact.ok()?, None).next()?.1
+        }));
         if found.len() == PAGE_MESSAGES.get() {
             break;
         }

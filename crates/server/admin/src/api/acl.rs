@@ -12,8 +12,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::audit::Details;
-use crate::error::ApiError;
+use crate::error::{ApiError, CLUSTER_REFUSES};
 use crate::extract::{Body, LIST_BYTES_MAX, Path, Query, field_of};
+use crate::keywords::lower_keywords;
 use crate::route::Route;
 use crate::state::SharedState;
 
@@ -36,6 +37,14 @@ pub(super) fn routes() -> Vec<Route> {
             .response(400, "A rule is invalid, and none was added. The error names the rule and the field.")
             .response(409, "There are too many rules.")
             .response(500, "The cluster returned no id."),
+        Route::put("/acl/{id}", replace)
+            .scopes(&[Admin])
+            .audited("acl.replace")
+            .doc("replaceRule", "Replace an ACL rule with another one atomically. The new rule has a new id, unless it exists already. Retrying is safe.")
+            .parameter("id", "The id of the old rule.")
+            .response(200, "The new rule applies on this node, and on the others within a heartbeat.")
+            .response(404, "The rule does not exist any more, and nothing was changed.")
+            .response(409, CLUSTER_REFUSES),
         Route::delete("/acl/{id}", remove)
             .scopes(&[Admin])
             .audited("acl.remove")
@@ -113,8 +122,13 @@ pub struct NewRule {
 #[serde(untagged)]
 enum NewRules {
     Many(#[cfg_attr(test, schemars(with = "Vec<NewRule>"))] Vec<Value>),
-    One(#[cfg_attr(test, schemars(with = "NewRule"))] Value),
+    One(#[cfg_attr(test, schemars(schema_with = "crate::openapi::single_rule"))] Value),
 }
+
+/// One rule, which is parsed apart as those of [`NewRules`] are.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline, description = ""))]
+struct Replacement(#[cfg_attr(test, schemars(with = "NewRule"))] Value);
 
 /// The rule, or `rules` if the request was a list.
 #[derive(Serialize)]
@@ -225,9 +239,37 @@ fn rules_of(list: Vec<Value>) -> Result<Vec<Rule>, ApiError> {
 }
 
 /// Unlike other bodies, a rule holds no secret, so the error may quote it.
-fn rule_of(body: Value) -> Result<Rule, ApiError> {
+fn rule_of(mut body: Value) -> Result<Rule, ApiError> {
+    lower_keywords::<Rule>(&mut body);
     serde_path_to_error::deserialize(body)
         .map_err(|error| ApiError::bad_request(error.inner()).field_if_known(field_of(&error)))
+}
+
+async fn replace(
+    State(state): State<SharedState>,
+    Path(id): Path<u64>,
+    Body(Replacement(body)): Body<Replacement>,
+) -> Result<(Extension<Details>, Json<AclRule>), ApiError> {
+    let rule = rule_of(body)?;
+    state.current_cluster().await?;
+    let old = state.policy()?.tables().rules().get(&RuleId(id)).cloned();
+    if old.as_ref().is_some_and(|old| *old != rule) {
+        let change = Change::ReplaceRules {
+            rules: vec![rule.clone()],
+            remove: vec![RuleId(id)],
+        };
+        state.change_access(change).await?;
+    }
+    // A retry finds only the new rule. If both are absent, another request has changed the old one.
+    let policy = state.policy()?;
+    let found = policy.tables().rules().iter().find(|it| *it.1 == rule);
+    let absent = || ApiError::not_found(format!("there is no rule {id}: list the rules again"));
+    let new = AclRule {
+        id: found.ok_or_else(absent)?.0.0,
+        rule,
+    };
+    let details = Details(json!({ "old": old, "new": new }));
+    Ok((Extension(details), Json(new)))
 }
 
 async fn remove(

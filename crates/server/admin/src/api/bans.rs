@@ -12,7 +12,7 @@ use super::page::Page;
 use crate::audit::Details;
 use crate::error::{ApiError, CLUSTER_REFUSES};
 use crate::extract::{Body, Path, Query};
-use crate::route::Route;
+use crate::route::{Route, int64};
 use crate::state::SharedState;
 
 /// The most entries on one page.
@@ -61,7 +61,7 @@ struct BanList {
 
 /// A ban.
 #[derive(Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "BanInfo"))]
 pub struct Ban {
     /// `client:ID`, `user:NAME`, `address:IP`, `network:IP/BITS` or `key:SHA256`.
     pub target: String,
@@ -149,11 +149,11 @@ async fn remove(
 }
 
 impl Ban {
-    fn new(target: &BanTarget, ban: &magpie_access::Ban) -> Self {
+    pub(super) fn new(target: &BanTarget, ban: &magpie_access::Ban) -> Self {
         Self {
             target: target.to_string(),
             reason: ban.reason.clone(),
-            until_ms: ban.until_ms,
+            until_ms: ban.until_ms.map(int64),
         }
     }
 }

@@ -111,7 +111,7 @@ pub struct ClientList {
 
 /// A connected client.
 #[derive(Clone, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "ClientInfo"))]
 pub struct Client {
     /// The client identifier.
     pub id: String,
@@ -152,6 +152,8 @@ pub struct Client {
     pub waiting: usize,
     /// The bytes of those messages.
     pub waiting_bytes: u64,
+    /// QoS 1 and 2 messages that it has not acknowledged; null on a node of an earlier release.
+    pub inflight: Option<u16>,
 }
 
 /// The certificate of a connected client.
@@ -429,6 +431,7 @@ impl From<&ClientInfo> for Client {
             bytes_sent: info.bytes_sent,
             waiting: info.waiting,
             waiting_bytes: info.waiting_bytes as u64,
+            inflight: Some(info.inflight),
         }
     }
 }
@@ -471,6 +474,7 @@ mod tests {
             bytes_sent: 0,
             waiting,
             waiting_bytes: 0,
+            inflight: None,
         }
     }
 

@@ -47,6 +47,9 @@ pub(super) fn routes() -> Vec<Route> {
 pub struct DisconnectPreview {
     /// The target as it would be stored: a network has its host bits cleared. `user:NAME` for a removal.
     pub target: String,
+    /// The ban that the target has already, and that a new one would replace. Absent if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub existing: Option<bans::Ban>,
     /// The number of connected clients that were checked.
     pub connected: usize,
     /// How many of them would be disconnected.
@@ -128,7 +131,13 @@ async fn ban(
     Path(text): Path<String>,
 ) -> Result<Json<DisconnectPreview>, ApiError> {
     let target = bans::target(&text)?;
-    preview(&state, target.to_string(), &DisconnectsQuery::Ban(target)).await
+    let query = DisconnectsQuery::Ban(target.clone());
+    let mut effect = preview(&state, target.to_string(), &query).await?;
+    let policy = state.policy()?;
+    let now_ms = state.clock().earlier().ms();
+    let existing = policy.tables().ban(&target).filter(|it| it.holds(now_ms));
+    effect.existing = existing.map(|it| bans::Ban::new(&target, it));
+    Ok(effect)
 }
 
 async fn removal(

@@ -2,11 +2,13 @@
 
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
 use axum::{Extension, Json};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use magpie_access::Scope::{Admin, Backend, Read};
 use magpie_broker::{NewMessage, NotPublished};
+use magpie_cluster::Retained;
 use magpie_codec::{Message, QoS, TopicFilter, TopicName};
 use magpie_state::LogMessage;
 use serde::{Deserialize, Serialize};
@@ -44,6 +46,7 @@ pub(super) fn routes() -> Vec<Route> {
             .audited("retained.clear")
             .doc("deleteRetained", "Delete a retained message. This also frees one that has expired but is still stored. If a sink takes the topic, this publishes an empty retained message, which the sink passes on.")
             .parameter("topic", "The topic name.")
+            .response_of::<PartlyCleared>(200, "The message is deleted, but a limit has kept that from a sink.")
             .response(204, "The message is deleted.")
             .response(404, "The topic has no retained message."),
     ]
@@ -56,6 +59,9 @@ pub(super) fn routes() -> Vec<Route> {
 pub struct Params {
     /// Only topics that match this filter; by default `#`.
     pub filter: Option<String>,
+    /// In place of `filter`: all topics, including those that begin with `$`, which `#` does not match.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub all: Option<bool>,
     /// The most entries to return.
     #[cfg_attr(test, schemars(description = format!("The most entries to return: 1 to {LIMIT_MAX}, by default 100.")))]
     pub limit: Option<usize>,
@@ -141,6 +147,14 @@ pub struct RetainedDetails {
     pub payload_base64: String,
 }
 
+/// The result of deleting a retained message that a sink's receiver keeps.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct PartlyCleared {
+    /// The cause, and what to do.
+    pub warning: String,
+}
+
 async fn list(
     State(state): State<SharedState>,
     Extension(identity): Extension<Identity>,
@@ -148,8 +162,14 @@ async fn list(
 ) -> Result<Json<RetainedList>, ApiError> {
     let cluster = state.formed_cluster()?;
     let limit = limit(page.limit, LIMIT_MAX);
-    let filter = TopicFilter::try_from(page.filter.unwrap_or_else(|| "#".to_owned()))
-        .map_err(|_| ApiError::bad_request(&"not a topic filter").field("filter"))?;
+    let filter = match (page.filter.as_deref(), page.all) {
+        (None, Some(true)) => Retained::every_topic(),
+        (Some(_), Some(true)) => {
+            return Err(ApiError::bad_request(&"give either filter or all, not both").field("all"));
+        }
+        (filter, _) => TopicFilter::try_from(filter.unwrap_or("#"))
+            .map_err(|_| ApiError::bad_request(&"not a topic filter").field("filter"))?,
+    };
     let after = page.after.as_deref().map(topic_name).transpose();
     let after = after.map_err(|error| error.field("after"))?;
     let (retained, after) = (&cluster.retained, after.as_ref());
@@ -192,7 +212,7 @@ async fn show(
 async fn clear(
     State(state): State<SharedState>,
     Path(topic): Path<String>,
-) -> Result<StatusCode, ApiError> {
+) -> Result<Response, ApiError> {
     let cluster = state.formed_cluster()?;
     let (filter, name) = (exact(&topic)?, topic_name(&topic)?);
     let (items, _) = cluster
@@ -206,20 +226,39 @@ async fn clear(
             return Err(absent(&topic));
         }
     }
-    let mut filters = cluster
-        .sinks
-        .all()
-        .into_iter()
-        .flat_map(|it| Vec::from_iter(it.topic_filters()));
-    if !(filters.any(|it| it.matches(&name)) && publish_clearing(&state, &name).await?) {
-        cluster.retained.clear(&name).await?;
+    let mut sinks = cluster.sinks.all();
+    sinks.retain(|sink| sink.topic_filters().any(|it| it.matches(&name)));
+    let mut cause = None;
+    if !sinks.is_empty() {
+        cause = publish_clearing(&state, &name).await?;
     }
-    Ok(StatusCode::NO_CONTENT)
+    if sinks.is_empty() || cause.is_some() {
+        cluster.retained.clear(&name).await?;
+    } else {
+        sinks.retain(|it| it.is_suspended);
+        cause = (!sinks.is_empty()).then(|| "the budget for the backlog is used up".to_owned());
+    }
+    let Some(cause) = cause else {
+        return Ok(StatusCode::NO_CONTENT.into_response());
+    };
+    let names = Vec::from_iter(sinks.into_iter().map(|it| it.name)).join(", ");
+    let warning = format!(
+        "the retained message is removed from this cluster, but that does not reach the sink {names}, because {cause}. Once that is fixed, publish an empty retained message to the topic"
+    );
+    tracing::warn!(
+        ?topic,
+        warning,
+        "a sink misses the clearing of a retained message"
+    );
+    Ok(Json(PartlyCleared { warning }).into_response())
 }
 
-/// Clears the topic as a client would, so that its sinks pass that on. Returns false if a limit has
-/// refused it; an operator can clear the topic nonetheless.
-async fn publish_clearing(state: &SharedState, topic: &TopicName) -> Result<bool, ApiError> {
+/// Clears the topic as a client would, so that its sinks pass that on. Returns the cause if a limit
+/// has refused it; an operator can clear the topic nonetheless.
+async fn publish_clearing(
+    state: &SharedState,
+    topic: &TopicName,
+) -> Result<Option<String>, ApiError> {
     let clearing = NewMessage {
         message: Message::new(topic.clone(), Default::default()),
         qos: QoS::AtLeastOnce,
@@ -231,11 +270,8 @@ async fn publish_clearing(state: &SharedState, topic: &TopicName) -> Result<bool
         Some(Err(
             error @ (NotPublished::NoLeader | NotPublished::Unavailable(_) | NotPublished::Unknown),
         )) => Err(ApiError::unavailable(&error)),
-        Some(Err(error)) => {
-            tracing::warn!(topic = ?topic.as_str(), %error, "a retained message is cleared, but its sinks are not told");
-            Ok(false)
-        }
-        _ => Ok(true),
+        Some(Err(error)) => Ok(Some(error.to_string())),
+        _ => Ok(None),
     }
 }
 

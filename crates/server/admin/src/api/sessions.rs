@@ -14,6 +14,7 @@ use super::page::Page;
 use super::subscriptions::{self, Subscription};
 use crate::error::ApiError;
 use crate::extract::{Path, Query};
+use crate::peer_query::MissingNode;
 use crate::route::Route;
 use crate::state::SharedState;
 
@@ -53,6 +54,8 @@ struct SessionList {
     sessions: Vec<Session>,
     /// The `after` for the next page; null on the last page.
     next: Option<String>,
+    /// Nodes that did not report the subscriptions of their clients.
+    missing: Vec<MissingNode>,
 }
 
 /// A session in a list.
@@ -95,7 +98,7 @@ pub struct SessionDetails {
     pub subscriptions: Vec<Subscription>,
     /// The delivery progress in each partition that the session has read from.
     pub cursors: Vec<Cursor>,
-    /// The unacknowledged deliveries, as far as they are stored.
+    /// The unacknowledged deliveries that are stored, which those of QoS 1 are not. `inflight` of the connected client counts all.
     pub inflight: Vec<Inflight>,
     /// Queued messages that have not expired, and unacknowledged ones.
     pub waiting_messages: u64,
@@ -109,6 +112,9 @@ pub struct SessionDetails {
     /// that. The next CONNACK then has `magpie-lost`.
     #[serde(default)]
     pub messages_lost: bool,
+    /// The client's node, if it did not report the subscriptions.
+    #[serde(default)]
+    pub missing: Vec<MissingNode>,
 }
 
 /// The delivery progress of a session in one partition.
@@ -158,7 +164,7 @@ async fn list(
         next = (!following.is_empty()).then(|| last.client.to_string());
     }
     let members = cluster.status().members;
-    let unstored = subscriptions::count_unstored(cluster, &sessions).await;
+    let (unstored, missing) = subscriptions::count_unstored(cluster, &sessions).await;
     let rows = sessions.iter().map(|session| {
         let mut row = Session::of(session, &members);
         row.subscriptions = unstored
@@ -169,6 +175,7 @@ async fn list(
     Ok(Json(SessionList {
         sessions: rows.collect(),
         next,
+        missing,
     }))
 }
 
@@ -225,6 +232,7 @@ impl SessionDetails {
         let (epoch, node) = attached(session.attached, &cluster.status().members);
         // The rest is of use also while the client's node does not respond.
         let subscriptions = subscriptions::of_session(cluster, client, session).await;
+        let missing = Vec::from_iter(subscriptions.as_ref().err().cloned());
         let mut subscriptions = subscriptions.ok().flatten().unwrap_or_default();
         if session.session_expiry_s == 0 {
             subscriptions.sort_unstable_by(|one, other| one.filter.cmp(&other.filter));
@@ -267,6 +275,7 @@ impl SessionDetails {
             waiting_complete: waiting.is_complete,
             lost_messages: session.lost,
             messages_lost: session.has_loss,
+            missing,
         })
     }
 }

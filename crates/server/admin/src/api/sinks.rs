@@ -17,7 +17,7 @@ use super::history_rules::{bypass_warnings, disk_warning, gap_warnings};
 use crate::audit::Details;
 use crate::error::{ApiError, CLUSTER_REFUSES};
 use crate::extract::{Body, LIST_BYTES_MAX, Path};
-use crate::route::Route;
+use crate::route::{Route, int64};
 use crate::state::SharedState;
 pub use preview::SinkPreview;
 pub use settings::SinkSettings;
@@ -464,7 +464,7 @@ fn describe(cluster: &Cluster, status: SinkStatus, skipped: u64) -> Sink {
         body_deletes: destination.body_deletes,
         preview: None,
         timeout_ms: destination.timeout_ms,
-        bytes_max: sink.bytes_max,
+        bytes_max: int64(sink.bytes_max),
         dead_letter_topic: sink.dead_letter_topic,
         created_ms: sink.created_ms,
         state: state.to_owned(),

@@ -16,7 +16,7 @@ use super::clients::client_id;
 use super::page::Page;
 use crate::error::ApiError;
 use crate::extract::{Path, Query};
-use crate::peer_query::{self, PeerQuery};
+use crate::peer_query::{self, Gathered, MissingNode, PeerQuery};
 use crate::route::Route;
 use crate::state::{self, SharedState};
 
@@ -103,12 +103,12 @@ impl PeerQuery for SubscriptionCountsQuery {
     }
 }
 
-/// Counts the subscriptions of those `sessions` that end with their connections, by client id. The
-/// clients of a node that does not respond are left out.
+/// Counts the subscriptions of those `sessions` that end with their connections, by client id. Also
+/// returns the nodes that did not respond, whose clients are left out.
 pub(super) async fn count_unstored(
     cluster: &Cluster,
     sessions: &[SessionSummary],
-) -> HashMap<String, usize> {
+) -> (HashMap<String, usize>, Vec<MissingNode>) {
     let mut holders = BTreeMap::<NodeId, Vec<String>>::new();
     for session in sessions.iter().filter(|it| it.session_expiry_s == 0) {
         if let Some((_, holder)) = session.attached {
@@ -118,10 +118,11 @@ pub(super) async fn count_unstored(
     }
     let asked = holders.into_iter().map(|(node, clients)| async move {
         let counts = peer_query::one(cluster, node, &SubscriptionCountsQuery { clients }).await;
-        counts.unwrap_or_default()
+        (cluster.name_of(node), counts)
     });
-    let answers = futures::future::join_all(asked).await;
-    answers.into_iter().flatten().collect()
+    let gathered = Gathered::from_iter(futures::future::join_all(asked).await);
+    let counts = gathered.answers.into_iter().flat_map(|(_, counts)| counts);
+    (counts.collect(), gathered.missing)
 }
 
 async fn list(
@@ -156,9 +157,11 @@ async fn find(state: &SharedState, client: &ClientId) -> Result<Vec<Subscription
         .session(client)
         .await?
         .ok_or_else(absent)?;
-    of_session(cluster, client, &session)
-        .await?
-        .ok_or_else(absent)
+    let found = of_session(cluster, client, &session).await;
+    let unknown = |MissingNode { node, error }| {
+        ApiError::unavailable(&format!("the client is connected to {node}, which {error}"))
+    };
+    found.map_err(unknown)?.ok_or_else(absent)
 }
 
 /// The subscriptions of a session; `None` if it has just ended with its connection.
@@ -166,7 +169,7 @@ pub(super) async fn of_session(
     cluster: &Cluster,
     client: &ClientId,
     session: &StoredSession,
-) -> Result<Option<Vec<Subscription>>, ApiError> {
+) -> Result<Option<Vec<Subscription>>, MissingNode> {
     let holder = session.attached.map(|(_, holder)| holder.node);
     // A session that ends with its connection is stored without them: only the node of the connection knows.
     let Some(holder) = holder.filter(|_| session.session_expiry_s == 0) else {
@@ -177,12 +180,9 @@ pub(super) async fn of_session(
         client: client.to_string(),
     };
     let answer = peer_query::one(cluster, holder, &wanted).await;
-    answer.map_err(|error| {
-        let what = format!(
-            "the client is connected to {}, which {error}",
-            cluster.name_of(holder)
-        );
-        ApiError::unavailable(&what)
+    answer.map_err(|error| MissingNode {
+        node: cluster.name_of(holder),
+        error: error.to_string(),
     })
 }
 

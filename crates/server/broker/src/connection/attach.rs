@@ -132,6 +132,7 @@ impl Driver {
             session_expiry_s: wanted.session_expiry_s,
             packet_bytes_max: self.session.packet_bytes_max().and_then(NonZeroU32::new),
             has_assigned_id: wanted.assigned,
+            inflight: 0.into(),
             has_prompt_will: wanted
                 .will
                 .as_ref()

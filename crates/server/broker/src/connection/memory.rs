@@ -145,7 +145,7 @@ pub(super) fn retry_at(driver: &Driver, pressure: Pressure, now: Instant) -> Opt
     })
 }
 
-/// Publishes what the task holds, for the governor. Call it before the task sleeps.
+/// Publishes what the task holds, for the governor and for operators. Call it before the task sleeps.
 #[inline]
 pub(super) fn report(driver: &mut Driver, pressure: Pressure) {
     if pressure.level >= Level::Low {
@@ -170,6 +170,8 @@ pub(super) fn report(driver: &mut Driver, pressure: Pressure) {
     let rule_bytes = rules.map_or(0, |it| it.rules.len() * RULE_BYTES);
     let lasting = footprint.own + footprint.memberships + rule_bytes;
     driver.handle.set_footprint(backlog, lasting);
+    let inflight = driver.session.session().map_or(0, |it| it.inflight_len());
+    driver.handle.set_inflight(inflight);
 }
 
 /// The caches of a publisher's topics can take 200 KiB, which small messages fill without a pause.
