@@ -31,6 +31,9 @@ async function main([url, scope, certificate, scale]) {
   const forbidden = [];
   context.on('response', (response) => response.status() === 403 && forbidden.push(response.url()));
 
+  const requests = [];
+  context.on('request', (request) => request.method() === 'GET' || requests.push(`${request.method()} ${new URL(request.url()).pathname}`));
+
   let page = await context.newPage();
   let frozen;
   const network = new Network(context);
@@ -73,6 +76,8 @@ async function main([url, scope, certificate, scale]) {
     // As an input method does: the text is in the field, but not final.
     compose: async (text) => (await context.newCDPSession(page)).send('Input.imeSetComposition', { text, selectionStart: text.length, selectionEnd: text.length }),
     insert: (text) => page.keyboard.insertText(text),
+    // The requests other than GET since the last call.
+    requests: () => requests.splice(0),
     failOnce: (pattern) => page.route(pattern, (route) => route.abort(), { times: 1 }),
     fail: (pattern) => context.route(pattern, (route) => route.abort()),
     stopFailing: (pattern) => context.unroute(pattern),

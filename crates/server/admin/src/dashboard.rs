@@ -60,6 +60,8 @@ const FILES: &[(&str, &str)] = &files![
     "latency.js",
     "tree.js",
     "levels.js",
+    "payload.js",
+    "unseen.js",
 ];
 
 /// Nothing but the page's own files runs, and nobody may frame it. The test client connects to whichever port speaks MQTT over WebSocket.

@@ -162,7 +162,7 @@ def test_names_that_a_browser_cannot_send_are_left_to_ctl(page, nodes):
             page.press("Cancel")
             page.open("retained")
             page.press(name)
-            page.see(f'magpie ctl retained show "{name}"')
+            page.see("4 B, text")
             page.press("Close")
             page.press(f"Remove the retained message of {name}")
             page.press("Remove")

@@ -140,6 +140,7 @@ def test_at_390_pixels_nothing_is_cut_off(page):
         page.open(view)
         page.see("")
         assert page.width() <= 390, f"{view} is {page.width()} pixels wide"
+        assert "␣" not in page.text(), f"{view} marks the white space of its own text"
     page.click("#menu")
     assert page.count("#forget:visible") == 1, "the menu does not offer to sign out"
     page.resize(1280)

@@ -6,11 +6,12 @@ const KEPT = 'magpie-token';
 const REFUSED = 'magpie-refused';
 /** Longer than the node takes for anything. */
 const ANSWER_WITHIN_MS = 20_000;
+const REFRESH_MS = 5000;
 /** What `magpie ctl` has for a request, by its method and its path without the name. */
 const COMMANDS = {
   'GET clients/subscriptions': 'clients show NAME', 'DELETE clients': 'kick NAME',
   'GET sessions': 'sessions show NAME', 'DELETE sessions': 'sessions delete NAME',
-  'GET retained': 'retained show NAME', 'DELETE retained': 'retained clear NAME',
+  'DELETE retained': 'retained clear NAME',
   'GET users/devices': 'user devices NAME', 'POST users': 'user add NAME', 'DELETE users': 'user remove NAME',
   'PUT users/password': 'user passwd NAME', 'PUT users/superuser': 'user superuser NAME true|false',
   'GET users/removal/preview': 'user remove NAME', 'GET users/memberships': 'membership list --user NAME', 'DELETE api-keys': 'api-key remove NAME',
@@ -69,7 +70,8 @@ async function reach(url, request) {
     return await fetch(url, request);
   } catch (error) {
     if (error.name === 'AbortError') throw error;
-    throw new Error('This node is unreachable. Open the dashboard of another node.');
+    const doubt = request.method === 'GET' ? '' : ' The change may have been made.';
+    throw new Error(`This node is unreachable.${doubt} Open the dashboard of another node.`);
   }
 }
 
@@ -124,4 +126,13 @@ export async function every(milliseconds, signal, work) {
     if (!document.hidden) await work();
     await new Promise((resolve) => setTimeout(resolve, milliseconds));
   }
+}
+
+/**
+ * Repeats the loading of a view that has just been loaded. A refresh under a dialog would replace the button that the focus returns to.
+ * @param {AbortSignal} signal
+ * @param {() => Promise<void>} load
+ */
+export function keepFresh(signal, load) {
+  setTimeout(() => every(REFRESH_MS, signal, () => document.querySelector('dialog[open]') || load()), REFRESH_MS);
 }

@@ -2,10 +2,11 @@
 
 import { ask, one, query as path } from './api.js';
 import { dialog } from './dialog.js';
-import { field, make } from './dom.js';
+import { facts, field, make } from './dom.js';
 import { list, searching } from './list.js';
 import { adminButton } from './login.js';
 import { disconnected } from './preview.js';
+import { visibleTarget } from './unseen.js';
 import { moment } from './words.js';
 
 /** Bans that are read at once when one is searched for. */
@@ -19,13 +20,13 @@ export function show(main, { query, signal }) {
     query,
     signal,
     find: [{ name: 'text', label: 'Target or reason contains' }],
-    actions: [adminButton('Add a ban', () => editBan({}).then(bansChanged), { class: 'main' })],
+    actions: [adminButton('Add a ban', () => editBan({}).then(bans.changed), { class: 'main' })],
     columns: [
-      { title: 'Target', cell: ({ target }) => target },
-      { title: 'Expires', is: 'brief', cell: ({ until_ms: until }) => (until === null ? 'never' : moment(until)) },
+      { title: 'Target', cell: ({ target }) => visibleTarget(target) },
+      { title: 'Expires', is: 'brief', cell: expires },
       { title: 'Reason', cell: ({ reason }) => reason || '–' },
       { title: '', is: 'do', cell: (ban) => [
-        adminButton('Edit', () => editBan(ban).then(bansChanged), { class: 'quiet', 'aria-label': `Edit the ban of ${ban.target}` }),
+        adminButton('Edit', () => editBan(ban).then(bans.changed), { class: 'quiet', 'aria-label': `Edit the ban of ${ban.target}` }),
         adminButton('Lift', () => lift(ban), { class: 'quiet danger', 'aria-label': `Lift the ban of ${ban.target}` }),
       ] },
     ],
@@ -38,11 +39,10 @@ export function show(main, { query, signal }) {
       return searching(text, ({ target, reason }) => [target, reason], (ban) => ban.target, after, limit, load, READ);
     },
   });
-  const bansChanged = (isDone) => (isDone ? bans.show() : null);
 
   async function lift({ target }) {
-    await bansChanged(await dialog({
-      title: `Lift the ban of ${target}?`, text: 'Affected clients can connect again immediately.', yes: 'Lift the ban',
+    await bans.changed(await dialog({
+      title: `Lift the ban of ${visibleTarget(target)}?`, text: 'Affected clients can connect again immediately.', yes: 'Lift the ban',
       submit: () => ask(one('bans', target), { method: 'DELETE' }),
     }));
   }
@@ -59,16 +59,38 @@ export async function editBan({ target, reason, until_ms: until }) {
   const draft = await dialog({
     title: target ? `Ban ${target}` : 'Add a ban',
     text: 'Matching clients are disconnected immediately, on all nodes.',
-    fields: [...who, field('Duration', { name: 'length' }, lengths), field('Reason', { name: 'reason', maxlength: 256, value: reason, hint: 'Visible to operators only.' })],
+    fields: [...who, field('Duration', { name: 'length' }, lengths), field('Reason', { name: 'reason', maxlength: 256, value: reason, 'data-prose': true, hint: 'Visible to operators only.' })],
     yes: isNew ? 'Preview' : 'Save',
     submit: async (given) => {
       const route = one('bans', target ?? `${given.kind}:${given.which}`);
-      const save = () => ask(route, { method: 'PUT', body: { reason: given.reason, ...end(given.length, until) } });
-      return isNew ? { save, preview: await ask(`${route}/preview`) } : save();
+      const save = (note) => ask(route, { method: 'PUT', body: { reason: note, ...end(given.length, until) } });
+      return isNew ? { given, save, preview: await ask(`${route}/preview`) } : save(given.reason);
     },
   });
-  if (!draft || !isNew) return draft;
-  return dialog({ title: `Ban ${draft.preview.target}?`, text: disconnected(draft.preview), yes: 'Ban', isDangerous: true, submit: draft.save });
+  return draft && isNew ? confirm(draft) : draft;
+}
+
+/** Shows the effect of a new ban, and the ban that it would replace. */
+function confirm({ given, save, preview }) {
+  const { existing } = preview;
+  const target = visibleTarget(preview.target);
+  if (!existing) return dialog({ title: `Ban ${target}?`, text: disconnected(preview), yes: 'Ban', isDangerous: true, submit: () => save(given.reason) });
+  const reason = given.reason || existing.reason;
+  return dialog({
+    title: `Replace the ban of ${target}?`,
+    text: [make('p', { class: 'note warn' }, 'This target is already banned.'), facts([
+      ['Expires now', expires(existing)], ['Reason now', existing.reason || '–'],
+      ['New duration', LENGTHS.find(([length]) => length === given.length)[1]], ['New reason', reason || '–'],
+    ])],
+    yes: 'Replace the ban',
+    isDangerous: true,
+    submit: () => save(reason),
+  });
+}
+
+/** @param {{ until_ms: number | null }} ban */
+function expires({ until_ms: until }) {
+  return until === null ? 'never' : moment(until);
 }
 
 /** What is chosen of `lengths`, as the node has it; nothing for a ban that never ends. */

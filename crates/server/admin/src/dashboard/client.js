@@ -1,6 +1,6 @@
 // One client: its connection, what it has subscribed to, and what waits for it.
 
-import { ask, one, query as path } from './api.js';
+import { ask, keepFresh, one, query as path } from './api.js';
 import { editBan } from './bans.js';
 import { dialog } from './dialog.js';
 import { facts, make, wrong } from './dom.js';
@@ -18,20 +18,32 @@ const LOOK_EVERY_MS = 200;
 
 export async function show(main, { id, signal }) {
   const content = make('div', {});
+  const told = make('div', {});
+  let loading = 0;
   const again = async () => {
+    loading += 1;
+    const mine = loading;
     const [connection, found, subscribed, ended] = await Promise.all([
       connected(id, signal), known([404], one('sessions', id), signal), known([404, 503], path(`${one('clients', id)}/subscriptions`, { limit: SUBSCRIPTIONS }), signal),
       known([404, 503], `${one('clients', id)}/connections`, signal),
     ]);
     const session = found && (found.whyUnknown || isStored(found)) ? found : null;
-    content.replaceChildren(...parts(id, connection, session, subscribed ?? session ?? {}, act), ...recentConnections(ended));
+    if (mine !== loading) return;
+    told.replaceChildren();
+    // The parts that are unchanged keep the focus and the selected text.
+    [...parts(id, connection, session, subscribed ?? session ?? {}, act), ...recentConnections(ended)].forEach((part, at) => {
+      if (!content.children[at]) content.append(part);
+      else if (!content.children[at].isEqualNode(part)) content.children[at].replaceWith(part);
+    });
   };
+  const refresh = () => again().catch((error) => signal.aborted || told.replaceChildren(wrong(new Error(`This page cannot be updated. ${error.message}`))));
   /** Does something to the client, and shows what has become of it. */
   const act = async (work) => {
-    if (await work()) await again().catch((error) => content.prepend(wrong(error)));
+    if (await work()) await refresh();
   };
-  main.append(make('h1', {}, id), content);
-  await again();
+  main.append(make('h1', {}, id), told, content);
+  await refresh();
+  keepFresh(signal, refresh);
 }
 
 /** The connection, if there is one, or who may have it and does not answer. The first of those that begin with an id is the one with just that id. */
@@ -60,7 +72,7 @@ async function known(unknown, what, signal) {
   }
 }
 
-function parts(id, { client, missing }, session, { subscriptions, whyUnknown }, act) {
+function parts(id, { client, missing }, session, { subscriptions, whyUnknown, missing: unheard }, act) {
   const disconnect = {
     title: `Disconnect ${id}?`, text: 'The client can reconnect immediately and keeps a persistent session. To block it, ban it.', yes: 'Disconnect', isDangerous: true,
     submit: () => ask(path(one('clients', id), { nodes: 'all' }), { method: 'DELETE' }),
@@ -74,7 +86,7 @@ function parts(id, { client, missing }, session, { subscriptions, whyUnknown }, 
       client ? adminButton('Disconnect', () => act(() => dialog(disconnect))) : null,
       session ? adminButton('Delete the session', () => act(() => dialog(end))) : null,
       adminButton('Ban', () => act(() => ban(id, `client:${id}`))),
-      client?.certificate ? adminButton('Ban the key', () => act(() => ban(id, `key:${client.certificate.key_sha256}`))) : null,
+      client?.certificate ? adminButton('Ban the key', () => act(() => ban(id, `key:${client.certificate.key_sha256}`)), { title: client.certificate.key_sha256 }) : null,
       make('a', { href: path('#/trace', { client: id }) }, 'Trace this client')),
     make('div', { class: 'columns' }, make('section', {}, make('h2', {}, 'Connection'), make('div', { class: 'card pad' }, client ? connection(client) : absent(missing))),
       make('section', {}, make('h2', {}, 'Session'), make('div', { class: 'card pad' }, session ? session.whyUnknown ?? stored(session) : 'No persistent session.'))),
@@ -85,7 +97,7 @@ function parts(id, { client, missing }, session, { subscriptions, whyUnknown }, 
       { title: 'State', cell: ({ resting }) => (resting ? 'suspended: not authorized' : '–') },
       { title: 'Subscription id', cell: (subscription) => subscription.id ?? '–' },
       { title: 'Options', cell: ({ no_local: local, retain_as_published: retain }) => [local && 'No Local', retain && 'Retain As Published'].filter(Boolean).join(', ') || '–' },
-    ], subscriptions) : make('p', { class: 'empty soft' }, whyUnknown ?? (subscriptions || !(client?.subscriptions || missing.length) ? 'No subscriptions.' : 'The subscriptions are unknown: the node that holds them is unreachable.'))),
+    ], subscriptions) : make('p', { class: 'empty soft' }, whyUnknown ?? ((subscriptions && !unheard?.length) || !(client?.subscriptions || missing.length) ? 'No subscriptions.' : 'The subscriptions are unknown: the node that holds them is unreachable.'))),
   ];
 }
 
@@ -120,6 +132,7 @@ function connection(client) {
     ['Listener', client.listener ?? '–'], ['Epoch', String(client.epoch)], ['Keep Alive', client.keep_alive_s ? `${client.keep_alive_s} s` : 'off'],
     ['Published', `${some(client.messages_received, 'message')}, ${bytes(client.bytes_received)}`],
     ['Delivered', `${some(client.messages_sent, 'message')}, ${bytes(client.bytes_sent)}`],
+    ['In flight', typeof client.inflight === 'number' ? some(client.inflight, 'message') : 'unknown'],
     ['Queued on the node', some(client.waiting, 'message')],
   ]);
 }
@@ -137,7 +150,7 @@ function stored(session) {
     !session.node && session.last_seen_ms && ['Last seen', `${moment(session.last_seen_ms)}, ${ago(session.last_seen_ms)} ago`],
     ['Expires', expiry(session.expiry_s)],
     ['Queued', `${session.waiting_complete ? '' : 'more than '}${some(session.waiting_messages, 'message')}, ${bytes(session.waiting_bytes)}${besideShared(session)}`],
-    ['In flight', some(session.inflight.length, 'message')],
+    !session.node && session.inflight.length > 0 && ['In flight at QoS 2', some(session.inflight.length, 'message')],
     ['Dropped by limits', some(session.lost_messages, 'message')],
     session.messages_lost && ['Messages lost', 'Yes, and the next connection reports it'],
   ]);

@@ -29,6 +29,7 @@ export async function show(main, { query, signal }) {
       { title: 'Subscriptions', is: 'n', cell: (client) => count(client.subscriptions) },
       { title: 'Published', is: 'n', cell: (client) => count(client.messages_received) },
       { title: 'Delivered', is: 'n', cell: (client) => count(client.messages_sent) },
+      { title: 'In flight', is: 'n', cell: (client) => count(client.inflight) },
       { title: 'Queued', is: 'n', cell: (client) => count(client.waiting) },
     ],
     empty: 'No clients are connected.',

@@ -1,11 +1,12 @@
 // Questions to the person in front of the page.
 
-import { make, whileDisabled, wrong } from './dom.js';
+import { make, tick, whileDisabled, wrong } from './dom.js';
+import { cleaned, visible } from './unseen.js';
 
 /**
  * Shows a dialog until it is answered. `submit` gets the values of its fields, and may throw to keep it open; what it answers is the dialog's answer, `null` if it
  * was closed. One that `stays` is open until it is closed, one that `isNeeded` until it is answered, and one that `isOnlyShown` has nothing to cancel.
- * One that `waits` cannot be closed while `submit` runs.
+ * One that `waits` cannot be closed while `submit` runs. If `submit` answers `false`, the dialog stays open.
  */
 export function dialog({ title, text, fields = [], yes, isDangerous = false, isNeeded = false, isOnlyShown = false, stays = false, waits = false, submit = () => true }) {
   return new Promise((resolve) => {
@@ -19,7 +20,10 @@ export function dialog({ title, text, fields = [], yes, isDangerous = false, isN
         told.replaceChildren();
         await whileDisabled(confirm, async () => {
           try {
-            answer = (await submit(values(form))) ?? true;
+            if (!stays && !await checkNames(form)) return;
+            const result = await submit(values(form));
+            if (result === false) return;
+            answer = result ?? true;
             if (!stays) shown.close();
           } catch (error) {
             told.replaceChildren(wrong(error));
@@ -38,6 +42,28 @@ export function dialog({ title, text, fields = [], yes, isDangerous = false, isN
     }, form);
     document.body.append(shown);
     shown.showModal();
+  });
+}
+
+/**
+ * Asks about the names in a form that are not what they look like, and corrects them unless they are meant. Returns whether to continue.
+ * @param {HTMLFormElement} form
+ */
+async function checkNames(form) {
+  const isOdd = (name) => visible(name) !== name;
+  const linesOf = (control) => control.value.split('\n');
+  const controls = Array.from(form.querySelectorAll('input[type=text]:not([data-prose]), textarea[data-names]'))
+    .filter((control) => !control.closest('[hidden]') && linesOf(control).some(isOdd));
+  if (!controls.length) return true;
+  const names = controls.flatMap((control) => linesOf(control).filter(isOdd).map((name) => make('li', {}, `${control.labels[0].textContent}: `, make('code', {}, name))));
+  return dialog({
+    title: 'Remove the white space or invisible characters?',
+    text: [make('ul', {}, names), 'Names and topics are compared exactly. With these characters, the entry matches only a name that has them too.'],
+    fields: [tick('Keep these characters', { name: 'keeps' })],
+    yes: 'Continue',
+    submit: ({ keeps }) => {
+      if (!keeps) for (const control of controls) control.value = linesOf(control).map(cleaned).join('\n');
+    },
   });
 }
 

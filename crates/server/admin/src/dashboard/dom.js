@@ -1,10 +1,18 @@
 // Elements of the page. What users have named or sent comes in as text nodes only, so it can never become markup.
 
-const SVG = 'http://www.w3.org/2000/svg';
+import { visible } from './unseen.js';
 
-/** An element. Of `properties`, functions are listeners by the name of their event, and the others attributes; `false` and `null` leave one out. */
+const SVG = 'http://www.w3.org/2000/svg';
+/** The elements for prose and for payloads. */
+const VERBATIM = ['p', 'small', 'pre', 'samp'];
+
+/**
+ * An element. Of `properties`, functions are listeners by the name of their event, and the others attributes; `false` and `null` leave one out.
+ * A text that is the only child may be a name, so its white space and invisible characters are made visible.
+ */
 export function make(tag, properties, ...children) {
-  return fill(document.createElement(tag), properties, children);
+  const isName = children.length === 1 && typeof children[0] === 'string' && !VERBATIM.includes(tag);
+  return fill(document.createElement(tag), properties, isName ? [visible(children[0])] : children);
 }
 
 /** The same for a part of a picture. */
@@ -91,4 +99,16 @@ export function renew(place, ...children) {
   const at = focusable(place).indexOf(document.activeElement);
   place.replaceChildren(...children);
   if (at >= 0) focusable(place)[at]?.focus();
+}
+
+/**
+ * Saves a file.
+ * @param {string} name
+ * @param {BlobPart[]} parts
+ * @param {string} type
+ */
+export function download(name, parts, type) {
+  const href = URL.createObjectURL(new Blob(parts, { type }));
+  make('a', { href, download: name }).click();
+  URL.revokeObjectURL(href);
 }

@@ -2,8 +2,8 @@
 
 import { ask, one, query as path } from './api.js';
 import { dialog } from './dialog.js';
-import { field, make, tick } from './dom.js';
-import { list } from './list.js';
+import { facts, field, make, tick } from './dom.js';
+import { beginningWith, list } from './list.js';
 import { adminButton } from './login.js';
 import { linkToUser } from './users.js';
 import { moment } from './words.js';
@@ -28,12 +28,9 @@ export function show(main, view) {
  * @returns {HTMLElement}
  */
 export function memberships({ query, signal }, user) {
-  const warning = make('div', { 'aria-live': 'polite' });
   const change = async (asked) => {
     const answer = await asked;
-    if (!answer) return;
-    warning.replaceChildren(answer.warning ? make('p', { class: 'note warn' }, `Warning: ${answer.warning}`) : '');
-    await (user === undefined && answer.added ? found.searchFor({ filter: answer.added.filter, user: '' }) : found.show());
+    await found.changed(answer, user === undefined && answer?.added && { filter: answer.added.filter, user: '' });
   };
   const found = list({
     name: 'Memberships',
@@ -56,7 +53,7 @@ export function memberships({ query, signal }, user) {
     hint: 'Enter the whole topic filter or user name.',
     load: (search, after, limit, until) => load({ user, ...search }, after, limit, until),
   });
-  return make('div', {}, warning, found.element);
+  return found.element;
 }
 
 /**
@@ -75,7 +72,7 @@ async function load({ user, filter }, after, limit, signal) {
  * Adds a membership, or changes one.
  * @param {Partial<Membership>} membership
  */
-function edit({ user, filter, publish, qos = 1, history, receipts, joined_at_ms: joined }) {
+function edit({ user, filter, publish, qos = 1, receipts, joined_at_ms: joined }) {
   const isNew = joined === undefined;
   return dialog({
     title: isNew ? 'Add a member' : `Edit ${user} in ${filter}`,
@@ -89,10 +86,32 @@ function edit({ user, filter, publish, qos = 1, history, receipts, joined_at_ms:
     ],
     yes: isNew ? 'Add' : 'Save',
     submit: async (given) => {
-      const membership = { user, filter, history, ...given, qos: Number(given.qos) };
-      return { ...await post({ add: [membership] }), added: isNew && membership };
+      const membership = { user, filter, ...given, qos: Number(given.qos) };
+      const answer = await post({ add: [{ ...membership, if: isNew ? 'absent' : 'present' }] });
+      const result = answer.changed ? answer : await reconcile(membership, isNew);
+      return result && { ...answer, ...result, added: isNew && membership };
     },
   });
+}
+
+/**
+ * Finds out why a request has changed nothing, and asks before a new member replaces an existing one. Returns false if the operator declines.
+ * @param {Partial<Membership>} wanted
+ * @param {boolean} isNew
+ */
+async function reconcile(wanted, isNew) {
+  const { user, filter } = wanted;
+  const { rows: [known] } = await beginningWith(user, (it) => it.user, null, 1, (after) => load({ filter }, after, 100));
+  if (known?.user !== user) throw new Error(`${user} has been removed from this group meanwhile, so nothing was changed.`);
+  if (!isNew) return {};
+  const options = ({ publish, qos, receipts }) => `${publish ? 'may' : 'may not'} publish, QoS ${qos}, ${receipts ? 'shares' : 'does not share'} read receipts`;
+  return await dialog({
+    title: `${user} is already a member of ${filter}`,
+    text: facts([['Joined', moment(known.joined_at_ms)], ['Options now', options(known)], ['New options', options(wanted)]]),
+    yes: 'Replace the options',
+    isDangerous: true,
+    submit: () => post({ add: [{ ...wanted, if: 'present' }] }),
+  }) ?? false;
 }
 
 /** @param {Membership} membership */

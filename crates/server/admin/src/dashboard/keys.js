@@ -5,6 +5,7 @@ import { dialog } from './dialog.js';
 import { button, field, make } from './dom.js';
 import { list, searching } from './list.js';
 import { keyName } from './login.js';
+import { visible } from './unseen.js';
 import { moment } from './words.js';
 
 /** @typedef {{ name: string, scope: string, topics: string[], created_ms: number, expires_ms: number | null, expired: boolean }} Key */
@@ -28,9 +29,9 @@ export function show(main, { query, signal }) {
     find: [{ name: 'search', label: 'Name contains' }],
     actions: [button('Add a key', async () => await add() && keys.show(), { class: 'main' })],
     columns: [
-      { title: 'Name', cell: ({ name }) => [name, name === keyName() ? make('span', { class: 'soft' }, ' (signed in)') : null] },
+      { title: 'Name', cell: ({ name }) => [name, ' ', name === keyName() ? make('span', { class: 'soft' }, '(signed in)') : null] },
       { title: 'Scope', is: 'brief', cell: ({ scope }) => scope },
-      { title: 'Topics', cell: ({ scope, topics }) => (scope === 'publish' ? make('span', { class: 'mono' }, topics.join(', ') || '#') : '–') },
+      { title: 'Topics', cell: ({ scope, topics }) => (scope === 'publish' ? make('span', { class: 'mono' }, topics.map(visible).join(', ') || '#') : '–') },
       { title: 'Created', is: 'brief', cell: (key) => moment(key.created_ms) },
       { title: 'Expires', is: 'brief', cell: expires },
       { title: '', is: 'do', cell: ({ name }) => button('Revoke', async () => await revoke(name) && keys.show(), { class: 'quiet danger', 'aria-label': `Revoke ${name}` }) },
@@ -52,7 +53,7 @@ function expires(key) {
 
 /** @returns {Promise<boolean>} Whether a key was added. */
 async function add() {
-  const topics = field('Topic filters', { name: 'topics', lines: 3, placeholder: 'chat/#', hint: 'One per line. Leave it empty to allow all topics.' });
+  const topics = field('Topic filters', { name: 'topics', lines: 3, 'data-names': true, placeholder: 'chat/#', hint: 'One per line. Leave it empty to allow all topics.' });
   topics.hidden = true;
   const added = await dialog({
     title: 'Add an API key',
@@ -70,7 +71,7 @@ async function add() {
       body: {
         name: name.trim(),
         scope,
-        topics: scope === 'publish' ? lines.split('\n').map((line) => line.trim()).filter(Boolean) : undefined,
+        topics: scope === 'publish' ? lines.split('\n').filter(Boolean) : undefined,
         for_s: lifetime ? Number(lifetime) : undefined,
       },
     }),

@@ -13,18 +13,20 @@ const SEARCH_MS = 5000;
 
 /**
  * A list that is searched by `find`, a set of fields, and loaded by `load(search, after, limit, signal)`, which answers `{ rows, next }` and may add a
- * `total` and who is `missing`. What is searched for stays in the address of the page; `hint` is shown if it is not found.
+ * `total`, who is `missing`, and a `warning`. What is searched for stays in the address of the page; `hint` is shown if it is not found.
  */
 export function list({ name, columns, find = [], query, load, empty, hint = '', signal, actions = [] }) {
   const search = Object.fromEntries(find.map((one) => [one.name, query.get(one.name) ?? one.choices?.[0][0] ?? '']));
   const pending = make('p', { class: 'empty soft' }, 'Loading …');
   const place = make('div', { class: 'card' }, pending);
   const told = make('div', { 'aria-live': 'polite' });
+  const warned = make('div', { 'aria-live': 'polite' });
   const about = make('span', { class: 'soft', role: 'status' });
   // After which rows the pages before this one begin, this one, and the next.
   let [earlier, after, next] = [[], null, null];
   let loading = 0;
   let isEmpty = false;
+  let shownSearch = null;
 
   const back = button('Previous', () => show(earlier.slice(0, -1), earlier.at(-1)), { hidden: true });
   const on = button('Next', () => (isEmpty ? show(earlier, after, next) : show([...earlier, after], next)), { hidden: true });
@@ -47,6 +49,8 @@ export function list({ name, columns, find = [], query, load, empty, hint = '', 
       }
       [earlier, after, next, isEmpty] = [before, from, page.next ?? null, !page.rows.length];
       told.replaceChildren(...(page.missing ?? []).map(({ node, error }) => make('p', { class: 'note warn' }, `${node} ${error}: its entries are missing from this list.`)));
+      if (page.warning) told.append(make('p', { class: 'note warn' }, page.warning));
+      shownSearch = JSON.stringify(search);
       const nothing = next ? 'No matches so far. Next continues the search.' : isSearched() ? `No matches. ${hint}` : empty;
       renew(place, isEmpty ? make('p', { class: 'empty soft' }, nothing) : table(name, columns, page.rows));
       const first = earlier.length * ROWS + 1;
@@ -58,8 +62,8 @@ export function list({ name, columns, find = [], query, load, empty, hint = '', 
       if (error.name === 'AbortError' || mine !== loading) return;
       told.replaceChildren(wrong(error));
       pending.remove();
-      if (error.status !== 400) return;
-      // The search is invalid, and the rows of the previous one would pass for its result.
+      if (shownSearch === JSON.stringify(search)) return;
+      // The rows of the previous search would pass for the result of this one.
       for (const part of [place, about]) part.replaceChildren();
       [back.hidden, on.hidden] = [true, true];
     }
@@ -81,15 +85,23 @@ export function list({ name, columns, find = [], query, load, empty, hint = '', 
   make('div', { class: 'row' }, actions, button('Refresh', show)));
 
   /** Sets some of the search fields, and shows the first page. */
-  function searchFor(changed) {
-    for (const [key, value] of Object.entries(changed)) search[key] = form.elements[key].value = value;
+  function searchFor(wanted) {
+    for (const [key, value] of Object.entries(wanted)) search[key] = form.elements[key].value = value;
     const given = new URLSearchParams(Object.entries(search).filter(([, value]) => value));
     history.replaceState(null, '', `${location.hash.split('?')[0]}${given.size ? `?${given}` : ''}`);
     return show([], null);
   }
 
+  /** Shows the warnings in the response to a change, and then the list, with this search if there is one. Without a response, nothing has changed. */
+  async function changed(response, wanted) {
+    if (!response) return;
+    const warnings = response.warnings ?? [response.warning].filter(Boolean);
+    warned.replaceChildren(...warnings.map((text) => make('p', { class: 'note warn' }, `The change was made, with a warning: ${text}`)));
+    await (wanted ? searchFor(wanted) : show());
+  }
+
   show();
-  return { element: make('div', {}, form, told, place, make('div', { class: 'row end pages' }, about, back, on)), show, search, searchFor };
+  return { element: make('div', {}, form, warned, told, place, make('div', { class: 'row end pages' }, about, back, on)), show, search, changed };
 }
 
 /** A table that becomes a stack of cards where there is no room; for screen readers it stays a table. */

@@ -41,7 +41,9 @@ const MENU = [
 ];
 /** Where the view of one thing belongs. */
 const OF = { client: 'clients', user: 'users', messages: 'history' };
-const LOOK_EVERY_MS = 10_000;
+const LOOK_EVERY_MS = 4000;
+/** After this time without a response, the last verdict is withdrawn. */
+const LATE_AFTER_MS = 2000;
 const RETRY_MS = 2000;
 
 const [main, menu, views, health, where, who, forget] = ['main', 'menu', 'views', 'health', 'where', 'who', 'forget'].map((id) => document.getElementById(id));
@@ -74,19 +76,34 @@ async function go() {
 }
 
 async function look() {
+  let hasResponded = false;
+  // The alarms also wait for the other nodes.
+  const late = setTimeout(() => (hasResponded ? showHealth('Checking …', 'warn') : showHealth('Not responding', 'bad', true)), LATE_AFTER_MS);
   try {
-    const [status, { alarms, missing }] = await Promise.all([ask('status'), ask('alarms')]);
+    const asked = ask('status').finally(() => { hasResponded = true; });
+    const [status, { alarms, missing }] = await Promise.all([asked, ask('alarms')]);
     const isCritical = alarms.some((alarm) => alarm.severity === 'critical');
     const wrongs = alarms.length + missing.filter(({ node }) => !alarms.some((alarm) => alarm.node === node)).length;
-    health.textContent = wrongs ? some(wrongs, 'problem') : 'Healthy';
-    health.className = `badge ${isCritical ? 'bad' : wrongs ? 'warn' : 'good'}`;
+    showHealth(wrongs ? some(wrongs, 'problem') : 'Healthy', isCritical ? 'bad' : wrongs ? 'warn' : 'good');
     where.textContent = `served by ${status.node_name}, version ${status.version}`;
     where.title = status.cluster_id ? `Cluster ${status.cluster_id}` : '';
   } catch {
-    health.textContent = 'Unreachable';
-    health.className = 'badge bad';
+    showHealth('Unreachable', 'bad', true);
   }
+  clearTimeout(late);
+}
+
+/**
+ * @param {string} text
+ * @param {string} style
+ * @param {boolean} isStale Whether the page cannot update its facts.
+ */
+function showHealth(text, style, isStale = false) {
+  // A screen reader announces every replacement.
+  if (health.textContent !== text) health.textContent = text;
+  health.className = `badge ${style}`;
   health.hidden = false;
+  main.classList.toggle('stale', isStale);
 }
 
 async function start() {

@@ -2,13 +2,14 @@
 
 import { ask, one, query as path } from './api.js';
 import { dialog } from './dialog.js';
-import { button, facts, make } from './dom.js';
+import { button, make } from './dom.js';
 import { list } from './list.js';
-import { bytes, payload, span } from './words.js';
+import { bytesOf, payload, showMessage } from './payload.js';
+import { moment, span } from './words.js';
 
 /** @typedef {{ topic: string, id: string, published_ms: number, sender: string | null, qos: number, payload?: string, payload_base64?: string }} Message */
 
-/** Characters of a payload in the table. */
+/** Bytes of a payload in the table. */
 const EXCERPT = 200;
 const ERASURE = 'Erasure hides it at once, also from queues and retained messages, and then removes it from all disks. Backups, sinks and devices keep their copies.';
 
@@ -36,7 +37,7 @@ export function show(main, { query, signal }) {
       { title: 'Id', is: 'brief', cell: (message) => button(message.id, () => look(message), { class: 'quiet mono' }) },
       { title: 'Published', is: 'brief', cell: published },
       { title: 'Sender', cell: ({ sender }) => sender ?? '–' },
-      { title: 'Payload', is: 'wide', cell: (message) => make('span', { class: 'mono' }, excerpt(message)) },
+      { title: 'Payload', is: 'wide', cell: (message) => make('samp', {}, excerpt(message)) },
       { title: '', is: 'do', cell: ({ topic, id }) => button('Erase', () => erase(`Erase message ${id} of ${topic}?`, one(one('messages', topic), id)), {
         class: 'quiet danger', 'aria-label': `Erase ${id}`,
       }) },
@@ -58,11 +59,9 @@ export function show(main, { query, signal }) {
 async function load({ topic, from }, next, limit, signal) {
   if (!topic) return { rows: [] };
   const start = from ? { from: Math.max(0, new Date(from).getTime()), after: next } : { before: next };
-  const page = await ask(path(one('messages', topic), { limit, ...start }), { signal }).catch((error) => {
-    // The list drops the rows of the previous topic only for an invalid search.
-    throw error.status === 404 || error.isUnsendable ? Object.assign(error, { status: 400 }) : error;
-  });
-  return { rows: page.messages.map((message) => ({ ...message, topic })), next: page.next };
+  const page = await ask(path(one('messages', topic), { limit, ...start }), { signal });
+  const warning = page.gap && `Messages before ${moment(page.complete_from_ms)} may be missing from history.`;
+  return { rows: page.messages.map((message) => ({ ...message, topic })), next: page.next, warning };
 }
 
 /** @param {Message} message */
@@ -71,32 +70,19 @@ function published(message) {
 }
 
 /** @param {Message} message */
-function bytesOf(message) {
-  if (message.payload_base64 === undefined) return new TextEncoder().encode(message.payload);
-  return Uint8Array.from(atob(message.payload_base64), (character) => character.charCodeAt(0));
-}
-
-/** @param {Message} message */
 function excerpt(message) {
-  const { kind, text } = payload(bytesOf(message));
-  return `${kind === 'hex' ? '(hex) ' : ''}${text.slice(0, EXCERPT)}${text.length > EXCERPT ? ' …' : ''}`;
+  const content = bytesOf(message);
+  const { kind, text } = payload(content, content.length, EXCERPT);
+  return `${kind === 'hex' ? '(hex) ' : ''}${text}`;
 }
 
 /** @param {Message} message */
 function look(message) {
-  const whole = bytesOf(message);
-  const content = payload(whole);
-  return dialog({
-    title: message.topic,
-    text: [facts([
-      ['Id', message.id], ['Published', published(message)], ['Sender', message.sender ?? '–'], ['QoS', `${message.qos}${message.retain ? ', retained' : ''}`],
-      message.expiry_s !== undefined && ['Expires', `${span(message.expiry_s)} after publication`],
-      message.content_type && ['Content type', message.content_type],
-      message.response_topic && ['Response topic', message.response_topic],
-      ...(message.user_properties ?? []).map(([name, value]) => ['User property', `${name}: ${value}`]),
-      ['Payload', `${bytes(whole.length)}, ${content.kind}${content.isCut ? ', truncated' : ''}`],
-    ]), make('pre', { class: 'card pad payload', tabindex: '0', 'aria-label': 'Payload' }, content.text)],
-    yes: 'Close',
-    isOnlyShown: true,
-  });
+  return showMessage(message.topic, [
+    ['Id', message.id], ['Published', published(message)], ['Sender', message.sender ?? '–'], ['QoS', `${message.qos}${message.retain ? ', retained' : ''}`],
+    message.expiry_s !== undefined && ['Expires', `${span(message.expiry_s)} after publication`],
+    message.content_type && ['Content type', message.content_type],
+    message.response_topic && ['Response topic', message.response_topic],
+    ...(message.user_properties ?? []).map(([name, value]) => ['User property', `${name}: ${value}`]),
+  ], bytesOf(message));
 }

@@ -99,7 +99,10 @@ export async function show(main, { signal }) {
       showGroups(groups, status);
       backup.textContent = lastBackup(status);
     } catch (error) {
-      if (error.name !== 'AbortError') nodes.replaceChildren(wrong(error));
+      if (error.name === 'AbortError') return;
+      nodes.replaceChildren(wrong(error));
+      for (const tile of Object.values(tiles)) tile.textContent = '–';
+      for (const part of [margin, groups, backup]) part.replaceChildren();
     }
   }
 
@@ -123,8 +126,8 @@ export async function show(main, { signal }) {
       const before = silent;
       silent = told.missing.filter(({ error }) => error === 'does not answer').map(({ node }) => node);
       if (silent.join() !== before?.join()) await lookAtNodes();
-    } catch {
-      // Likewise.
+    } catch (error) {
+      if (!signal.aborted) alarms.replaceChildren(wrong(new Error(`The alarms are unknown. ${error.message}`)));
     }
   }
 
@@ -157,7 +160,7 @@ function folded(alarms) {
 function alarm({ severity, node, text, more }) {
   const goesOn = /^[a-z]/.test(text);
   return make('li', {}, make('b', { class: severity === 'critical' ? 'bad' : 'warn' }, severity === 'critical' ? 'Critical' : 'Warning'),
-    make('span', {}, node ? make('strong', {}, node) : null, node ? (goesOn ? ' ' : ': ') : '', text, more ? make('strong', {}, ` (also ${some(more, 'other partition')})`) : null));
+    make('span', {}, node ? make('strong', {}, node) : null, node ? (goesOn ? ' ' : ': ') : '', text, more ? [' ', make('strong', {}, `(also ${some(more, 'other partition')})`)] : null));
 }
 
 /** It takes a majority to say that a node is down: until then a dead one is `up`. */

@@ -1,6 +1,7 @@
 // The effect of a change on clients, as the dialogs show it beforehand.
 
 import { make } from './dom.js';
+import { visible } from './unseen.js';
 import { count, some } from './words.js';
 
 /** @typedef {{ id: string, user: string | null }} Client */
@@ -30,7 +31,7 @@ export function disconnected({ connected, losing, clients, missing, proxied_list
  * @param {(client: any) => string} loss
  */
 export function losers(clients, losing, loss) {
-  const named = clients.slice(0, NAMED_MAX).map((client) => make('li', {}, make('strong', {}, client.id), client.user ? ` (${client.user}) ` : ' ', loss(client)));
+  const named = clients.slice(0, NAMED_MAX).map((client) => make('li', {}, make('strong', {}, client.id), client.user ? ` (${visible(client.user)}) ` : ' ', loss(client)));
   return losing ? make('ul', {}, named, losing > named.length ? make('li', {}, `and ${count(losing - named.length)} more`) : null) : null;
 }
 

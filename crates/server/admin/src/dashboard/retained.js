@@ -3,11 +3,12 @@
 import { ask, one, query as path } from './api.js';
 import { linkTo } from './clients.js';
 import { dialog } from './dialog.js';
-import { facts, make } from './dom.js';
+import { make } from './dom.js';
 import { list, searching } from './list.js';
 import { adminButton } from './login.js';
+import { bytesOf, showMessage } from './payload.js';
 import { receiversOf } from './topics.js';
-import { bytes, moment, payload, span } from './words.js';
+import { bytes, moment, span } from './words.js';
 
 export function show(main, { query, signal }) {
   const topics = list({
@@ -27,29 +28,23 @@ export function show(main, { query, signal }) {
       ] },
     ],
     empty: 'There are no retained messages.',
-    hint: 'A filter must match the whole topic: use home/# to find all topics under home.',
+    hint: 'A filter must match the whole topic: use home/# to find all topics under home. A leading # or + does not match topics that begin with $.',
     load: ({ search, filter }, after, limit, until) => searching(search, ({ topic }) => [topic], ({ topic }) => topic, after, limit, async (from, most) => {
-      const page = await ask(path('retained', { filter, after: from, limit: most }), { signal: until });
+      const page = await ask(path('retained', { filter, all: filter ? null : true, after: from, limit: most }), { signal: until });
       return { rows: page.messages, next: page.next };
     }),
   });
 
   async function look(topic) {
-    const message = await ask(one('retained', topic)).catch(async (error) => {
-      // It was cleared meanwhile.
-      if (error.status === 404) await topics.show();
-      throw error;
-    });
-    const content = payload(Uint8Array.from(atob(message.payload_base64), (character) => character.charCodeAt(0)), message.payload_bytes);
-    await dialog({
-      title: topic,
-      text: [facts([
-        ['Publisher', message.publisher], ['Published', moment(message.published_ms)], ['Expires', message.expiry_s === null ? 'never' : `${span(message.expiry_s)} after publication`],
-        ['Payload', `${bytes(message.payload_bytes)}, ${content.kind}${content.isCut ? ', truncated' : ''}`],
-      ]), make('pre', { class: 'card pad payload', tabindex: '0', 'aria-label': 'Payload' }, content.text)],
-      yes: 'Close',
-      isOnlyShown: true,
-    });
+    // Only the list has whole payloads.
+    const { messages: [message] } = await ask(path('retained', { filter: topic, payloads: true }));
+    if (!message) {
+      await topics.show();
+      throw new Error('This retained message was removed meanwhile.');
+    }
+    await showMessage(topic, [
+      ['Publisher', message.publisher], ['Published', moment(message.published_ms)], ['Expires', message.expiry_s === null ? 'never' : `${span(message.expiry_s)} after publication`],
+    ], bytesOf(message));
   }
 
   async function remove(topic) {
@@ -57,7 +52,7 @@ export function show(main, { query, signal }) {
       title: `Remove the retained message of ${topic}?`, text: 'New subscribers will no longer receive it.', yes: 'Remove', isDangerous: true,
       submit: () => ask(one('retained', topic), { method: 'DELETE' }),
     });
-    if (removed) await topics.show();
+    await topics.changed(removed);
   }
 
   main.append(make('h1', {}, 'Retained messages'), topics.element);

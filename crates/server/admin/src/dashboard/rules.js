@@ -1,11 +1,12 @@
 // Who may publish and subscribe where. Before each change the page says who would lose what.
 
 import { ask, one, query as path } from './api.js';
-import { dialog, values } from './dialog.js';
-import { button, field, make, wrong } from './dom.js';
+import { dialog } from './dialog.js';
+import { button, field, make } from './dom.js';
 import { list, searching } from './list.js';
 import { adminButton } from './login.js';
 import { losers, uncounted } from './preview.js';
+import { visible, visibleTarget } from './unseen.js';
 import { LOCKOUT } from './users.js';
 import { count, some } from './words.js';
 
@@ -30,7 +31,7 @@ export function show(main, { query, signal }) {
       { title: 'Rule', cell: ({ id }) => id },
       { title: 'Effect', cell: ({ effect }) => make('span', { class: effect === 'deny' ? 'bad' : 'good' }, effect) },
       { title: 'Action', cell: ({ action }) => (action === 'all' ? ACTIONS[0][1] : action) },
-      { title: 'Subject', cell: subject },
+      { title: 'Subject', cell: (rule) => visibleTarget(subject(rule)) },
       { title: 'Topic filter', cell: ({ pattern }) => make('span', { class: 'mono' }, pattern) },
       { title: '', is: 'do', cell: (rule) => [
         adminButton('Edit', () => edit(rule), { class: 'quiet', 'aria-label': `Edit rule ${rule.id}` }),
@@ -71,11 +72,7 @@ export function show(main, { query, signal }) {
       },
     });
     if (!rule) return;
-    const replace = async () => {
-      const added = await ask('acl', { method: 'POST', body: rule.body });
-      // A rule that is there already keeps its number.
-      if (old && added.id !== old.id) await ask(one('acl', old.id), { method: 'DELETE' });
-    };
+    const replace = () => ask(old ? one('acl', old.id) : 'acl', { method: old ? 'PUT' : 'POST', body: rule.body });
     await confirm(old ? `Change rule ${old.id}?` : 'Add the rule?', old ? 'Change the rule' : 'Add the rule', rule.preview, replace);
   }
 
@@ -121,15 +118,18 @@ function explain() {
   const fields = [
     field('Action', { name: 'action' }, ACTIONS.slice(1)), field('Topic', { name: 'topic', required: true }), field('User name', { name: 'user' }), field('Client id', { name: 'client' }), told,
   ];
+  // The last answer is not about the new question.
+  for (const part of fields) part.addEventListener('input', () => told.replaceChildren());
   return dialog({
     title: 'Check access',
     fields,
     yes: 'Check',
     stays: true,
     submit: async (given) => {
+      told.replaceChildren();
       const answer = await ask(path('explain', given));
-      const settled = answer.rules.map((rule) => make('li', {}, `Rule ${rule.id}: ${rule.effect} ${subject(rule)} ${rule.pattern}`));
-      const groups = (answer.memberships ?? []).map(({ filter, publish }) => make('li', {}, `Member of ${filter}${publish ? ', may publish' : ''}`));
+      const settled = answer.rules.map((rule) => make('li', {}, `Rule ${rule.id}: ${rule.effect} ${visibleTarget(subject(rule))} ${visible(rule.pattern)}`));
+      const groups = (answer.memberships ?? []).map(({ filter, publish }) => make('li', {}, `Member of ${visible(filter)}${publish ? ', may publish' : ''}`));
       told.replaceChildren(make('div', { class: `note ${answer.allowed ? 'good' : 'bad'}` }, make('span', {}, `${answer.allowed ? 'Allowed' : 'Denied'}: ${answer.why}.`), make('ul', {}, settled, groups)));
     },
   });

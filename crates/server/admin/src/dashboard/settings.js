@@ -13,7 +13,7 @@ const post = (body) => ask('settings', { method: 'POST', body });
 
 export function show(main, { query, signal }) {
   const action = (text, prepare, setting) => adminButton(text, async () => {
-    if (await commit(await prepare(setting))) await settings.show();
+    await settings.changed(await commit(await prepare(setting)));
   }, { class: 'quiet', 'aria-label': `${text} ${setting.name}` });
   const settings = list({
     name: 'Settings',
@@ -48,7 +48,7 @@ function edit({ name, value, description, default: usual }) {
   return dialog({
     title: `Set ${name}`,
     text: description.replaceAll('`', ''),
-    fields: [field('Value', { name: 'value', value: written(value), hint: `The default is ${written(usual)}.` })],
+    fields: [field('Value', { name: 'value', value: written(value), 'data-prose': true, hint: `The default is ${written(usual)}.` })],
     yes: 'Preview',
     submit: (given) => preview({ set: { [name]: given.value } }),
   });

@@ -1,16 +1,16 @@
 // Sinks: the list with lag and errors, and pausing, resuming, unblocking and removing a sink.
 
-import { ask, every, one } from './api.js';
+import { ask, keepFresh, one } from './api.js';
 import { dialog } from './dialog.js';
 import { button, make } from './dom.js';
 import { qos0Note, warnings } from './history.js';
 import { list } from './list.js';
 import { edit } from './sink.js';
+import { visible } from './unseen.js';
 import { ago, bytes, count, some, span } from './words.js';
 
 /** @typedef {Record<string, any>} Sink An entry of `GET /sinks`. */
 
-const REFRESH_MS = 5000;
 const STYLES = { running: 'good', retrying: 'warn', paused: 'warn', suspended: 'bad' };
 
 /**
@@ -18,7 +18,7 @@ const STYLES = { running: 'good', retrying: 'warn', paused: 'warn', suspended: '
  * @param {{ query: URLSearchParams, signal: AbortSignal }} view
  */
 export function show(main, { query, signal }) {
-  const act = (text, work, properties) => button(text, async () => await work() && sinks.show(), properties);
+  const act = (text, work, properties) => button(text, async () => sinks.changed(await work()), properties);
   const offer = (text, work, sink, style = 'quiet') => act(text, () => work(sink), { class: style, 'aria-label': `${text} ${sink.name}` });
   const sinks = list({
     name: 'Sinks',
@@ -26,7 +26,7 @@ export function show(main, { query, signal }) {
     signal,
     actions: [act('Add a sink', () => edit(), { class: 'main' })],
     columns: [
-      { title: 'Sink', is: 'wide', cell: (sink) => make('div', {}, make('b', {}, sink.name), make('div', { class: 'mono' }, `${sink.filters.join(', ')} → ${sink.url}`), qos0Note(sink), warnings(sink)) },
+      { title: 'Sink', is: 'wide', cell: (sink) => make('div', {}, make('b', {}, sink.name), make('div', { class: 'mono' }, `${sink.filters.map(visible).join(', ')} → ${sink.url}`), qos0Note(sink), warnings(sink)) },
       { title: 'State', is: 'wide', cell: state },
       { title: 'Lag', is: 'n', cell: lag },
       { title: 'Backlog', is: 'n', cell: (sink) => twoLines(bytes(sink.backlog_bytes), `of ${bytes(sink.bytes_max)}`) },
@@ -43,8 +43,7 @@ export function show(main, { query, signal }) {
     load: async () => ({ rows: (await ask('sinks', { signal })).sinks }),
   });
   main.append(make('h1', {}, 'Sinks'), make('p', { class: 'soft' }, 'A sink sends the QoS 1 and 2 messages of its topic filters, and optionally those of QoS 0, to a webhook, to Kafka or to another MQTT broker.'), sinks.element);
-  // A refresh under a dialog would replace the button that the focus returns to.
-  setTimeout(() => every(REFRESH_MS, signal, () => document.querySelector('dialog[open]') || sinks.show()), REFRESH_MS);
+  keepFresh(signal, sinks.show);
 }
 
 /**
@@ -74,8 +73,13 @@ function state(sink) {
 }
 
 /** @param {Sink} sink */
+function backlog(sink, unit = 'message') {
+  return `${sink.complete ? '' : '≥ '}${some(sink.lag_messages, unit)}`;
+}
+
+/** @param {Sink} sink */
 function lag(sink) {
-  return twoLines(`${sink.complete ? '' : '≥ '}${some(sink.lag_messages, 'message')}`, sink.lag_messages > 0 && span(sink.lag_ms / 1000));
+  return twoLines(backlog(sink), sink.lag_messages > 0 && span(sink.lag_ms / 1000));
 }
 
 /** @param {Sink} sink */
@@ -92,7 +96,7 @@ function pause(sink) {
 function resume(sink) {
   return dialog({
     title: `Resume ${sink.name}?`,
-    text: `It sends its backlog of ${some(sink.lag_messages, 'message')} and all new messages to ${sink.url}.`,
+    text: `It sends its backlog of ${backlog(sink)} and all new messages to ${sink.url}.`,
     yes: 'Resume',
     submit: () => ask(`${one('sinks', sink.name)}/resume`, { method: 'POST' }),
   });
@@ -114,7 +118,7 @@ function skip(sink) {
 function remove(sink) {
   return dialog({
     title: `Remove ${sink.name}?`,
-    text: `This deletes the sink with its secrets and its backlog of ${some(sink.lag_messages, 'undelivered message')}.`,
+    text: `This deletes the sink with its secrets and its backlog of ${backlog(sink, 'undelivered message')}.`,
     yes: 'Remove',
     isDangerous: true,
     submit: () => ask(one('sinks', sink.name), { method: 'DELETE' }),

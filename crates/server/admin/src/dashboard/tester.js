@@ -4,9 +4,11 @@ import { ask } from './api.js';
 import { values } from './dialog.js';
 import { button, field, make, tick, whileDisabled, wrong } from './dom.js';
 import { Client } from './mqtt.js';
-import { bytes, payload } from './words.js';
+import { payload, showMessage } from './payload.js';
+import { bytes } from './words.js';
 
 const KEPT = 200;
+const KEPT_BYTES = 64 * 2 ** 20;
 const QOS = [['0', '0: at most once'], ['1', '1: at least once'], ['2', '2: exactly once']];
 
 /** It stays connected while other views are looked at, until the tab is closed. */
@@ -56,7 +58,7 @@ export async function show(main, { signal }) {
   };
   state.came = () => {
     messages.replaceChildren(...(state.count ? state.messages.map((message) => message.element) : [make('li', { class: 'soft' }, 'No messages yet.')]));
-    counted.textContent = !state.count ? '' : state.count > KEPT ? `${state.count}, the last ${KEPT} are shown` : `${state.count}`;
+    counted.textContent = !state.count ? '' : state.count > state.messages.length ? `${state.count}, the last ${state.messages.length} are shown` : `${state.count}`;
   };
   signal.addEventListener('abort', () => {
     state.changed = () => {};
@@ -136,8 +138,12 @@ async function unsubscribe(filter) {
 function take({ topic, payload: content, qos, retain }) {
   const shown = payload(content);
   const about = [new Date().toLocaleTimeString(), `QoS ${qos}`, retain ? 'retained' : null, bytes(content.length), shown.kind === 'hex' ? 'hex' : null, shown.isCut ? 'truncated' : null];
-  state.messages.unshift({ element: make('li', {}, make('div', { class: 'row spread' }, make('strong', { class: 'topic' }, topic), make('span', { class: 'soft' }, about.filter(Boolean).join(', '))), make('pre', {}, shown.text)) });
-  state.messages.length = Math.min(state.messages.length, KEPT);
+  // A copy, because the payload may be a small part of a large buffer.
+  const whole = shown.isCut ? content.slice() : null;
+  const element = make('li', {}, make('div', { class: 'row spread' }, make('strong', { class: 'topic' }, topic), make('span', { class: 'soft' }, about.filter(Boolean).join(', '))),
+    make('pre', {}, shown.text), whole && button('Show all', () => showMessage(topic, [], whole), { class: 'quiet' }));
+  state.messages.unshift({ element, size: whole?.length ?? 0 });
+  while (state.messages.length > KEPT || state.messages.reduce((sum, { size }) => sum + size, 0) > KEPT_BYTES) state.messages.pop();
   state.count += 1;
   soon();
 }

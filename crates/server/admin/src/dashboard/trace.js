@@ -3,11 +3,12 @@
 import { ask, lines, query as path } from './api.js';
 import { linkTo } from './clients.js';
 import { values } from './dialog.js';
-import { button, field, make, tick, wrong } from './dom.js';
+import { button, download, field, make, tick, wrong } from './dom.js';
 import { parse } from './json.js';
 import { row, table } from './list.js';
 import { isAdmin } from './login.js';
 import { REASONS } from './mqtt.js';
+import { visible } from './unseen.js';
 import { bytes, count, some } from './words.js';
 
 /** @typedef {Record<string, any>} TraceEvent An event line of `GET /trace`. */
@@ -24,7 +25,7 @@ const COLUMNS = [
   { title: 'Client id', cell: (event) => linkTo(event.client) },
   { title: 'Event', is: 'brief', cell: ({ event }) => make('span', { class: EVENTS[event]?.[1] }, EVENTS[event]?.[0] ?? event) },
   { title: 'Packet', is: 'brief', cell: (event) => event.packet ?? '–' },
-  { title: 'Topic', is: 'wide', cell: (event) => make('span', { class: 'mono' }, event.topic ?? event.filters?.join(', ') ?? '–') },
+  { title: 'Topic', is: 'wide', cell: (event) => make('span', { class: 'mono' }, event.topic ?? event.filters?.map(visible).join(', ') ?? '–') },
   { title: 'Details', is: 'wide', cell: (event) => make('div', {}, details(event) || '–', event.payload ? make('pre', {}, event.payload) : null) },
 ];
 
@@ -75,7 +76,7 @@ async function follow(parameters, output, signal) {
   const kept = [];
   let [keptLength, total, leftOut] = [0, 0, 0];
   const card = make('div', { class: 'card', hidden: true }, events);
-  const save = button('Download', () => download(kept), { hidden: true });
+  const save = button('Download', () => download('trace.jsonl', kept, 'application/x-ndjson'), { hidden: true });
   output.replaceChildren(make('div', { class: 'row spread bar' }, make('span', {}, status, ' ', counted), save), failure, missing, dropped, card);
   try {
     const batches = await lines(path('trace', parameters), signal);
@@ -118,11 +119,4 @@ function details({ why, reasons = [], qos, retain, dup, packet_id: id, bytes: si
   return [
     why, ...reasons.map(reason), qos !== undefined && `QoS ${qos}`, retain && 'retain', dup && 'dup', id && `id ${id}`, size !== undefined && bytes(size), remote && `from ${remote}`,
   ].filter(Boolean).join(', ');
-}
-
-/** @param {string[]} parts Lines of JSON, as `magpie ctl trace --json` prints them. */
-function download(parts) {
-  const href = URL.createObjectURL(new Blob(parts, { type: 'application/x-ndjson' }));
-  make('a', { href, download: 'trace.jsonl' }).click();
-  URL.revokeObjectURL(href);
 }

@@ -1,12 +1,13 @@
 // The topics of a filter as a live tree, with the latest value and the rate of each.
 
 import { ask, lines, query as path } from './api.js';
-import { dialog, values } from './dialog.js';
-import { button, facts, field, make, wrong } from './dom.js';
+import { values } from './dialog.js';
+import { button, field, make, wrong } from './dom.js';
 import { LEVELS_MAX, Tree } from './levels.js';
 import { row, table } from './list.js';
+import { bytesOf, payload, showMessage } from './payload.js';
 import { DURATIONS } from './trace.js';
-import { ago, bytes, count, moment, payload, perSecond, some } from './words.js';
+import { ago, count, moment, perSecond, some } from './words.js';
 
 /** @typedef {import('./levels.js').Level} Level */
 /** @typedef {import('./levels.js').Sample} Sample */
@@ -197,27 +198,14 @@ function setText(element, text) {
 }
 
 /** @param {Sample} sample */
-function contentOf(sample) {
-  return payload(Uint8Array.from(atob(sample.payload_base64), (character) => character.charCodeAt(0)), sample.payload_bytes);
-}
-
-/** @param {Sample} sample */
 function summary(sample) {
   if (sample.payload_bytes === 0) return '(empty)';
-  const { kind, text } = contentOf(sample);
+  const { kind, text } = payload(bytesOf(sample), sample.payload_bytes);
   return kind === 'hex' ? `hex: ${text}` : text;
 }
 
 /** @param {Sample} sample */
 function details(sample) {
-  const { kind, text, isCut } = contentOf(sample);
-  return dialog({
-    title: sample.topic,
-    text: [facts([
-      ['Published', moment(sample.published_ms)], ['QoS', String(sample.qos)], ['Retain', sample.retain ? 'yes' : 'no'],
-      ['Payload', `${bytes(sample.payload_bytes)}, ${kind}${isCut ? ', truncated' : ''}`],
-    ]), make('pre', { class: 'card pad payload', tabindex: '0', 'aria-label': 'Payload' }, text)],
-    yes: 'Close',
-    isOnlyShown: true,
-  });
+  const facts = [['Published', moment(sample.published_ms)], ['QoS', String(sample.qos)], ['Retain', sample.retain ? 'yes' : 'no']];
+  return showMessage(sample.topic, facts, bytesOf(sample), sample.payload_bytes);
 }

@@ -6,6 +6,7 @@ import { make } from './dom.js';
 import { memberships } from './groups.js';
 import { list } from './list.js';
 import { isAdmin } from './login.js';
+import { visible } from './unseen.js';
 import { ago, bytes, count, moment, some } from './words.js';
 
 /** The end of the year 9999. Clients mute a chat for ever with a larger time. */
@@ -30,7 +31,7 @@ export function show(main, { id, query, signal }) {
       return { rows, ...page };
     },
   });
-  main.append(make('h1', {}, `User ${id}`), make('h2', {}, 'Devices'), make('p', { class: 'soft' }, 'The queued messages exclude shared subscriptions.'), devices.element,
+  main.append(make('h1', {}, `User ${visible(id)}`), make('h2', {}, 'Devices'), make('p', { class: 'soft' }, 'The queued messages exclude shared subscriptions.'), devices.element,
     make('h2', {}, 'Groups'), memberships({ query, signal }, id), isAdmin() ? chats({ query, signal }, id) : '');
 }
 
@@ -47,7 +48,7 @@ function chats(view, user) {
     name: 'Chats',
     columns: [
       { title: 'Chat', cell: ({ topic }) => make('span', { class: 'mono' }, topic) },
-      { title: 'Unread', is: 'n', cell: ({ unread, more }) => `${count(unread)}${more ? '+' : ''}` },
+      { title: 'Unread', is: 'n', cell: ({ unread, more, incomplete }) => `${count(unread)}${more || incomplete ? '+' : ''}` },
       { title: 'Newest message', is: 'brief', cell: ({ newest }) => (newest ? moment(newest.published_ms) : '–') },
       { title: 'Sender', cell: ({ newest }) => newest?.sender ?? '–' },
       { title: 'Muted until', is: 'brief', cell: ({ muted_until_ms: until }) => (until === null ? '–' : moment(Math.min(until, LAST_MS))) },

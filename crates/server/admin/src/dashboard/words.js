@@ -1,9 +1,7 @@
-// Numbers, times and payloads, as people read them.
+// Numbers and times, as people read them.
 
 const number = new Intl.NumberFormat('en');
 const NEVER = 4_294_967_295;
-/** Characters of a payload that are shown. */
-const SHOWN = 1000;
 
 export function count(value) {
   return value === null || value === undefined ? '–' : number.format(value);
@@ -52,24 +50,4 @@ export function moment(ms) {
 export function expiry(seconds) {
   if (seconds === 0) return 'on disconnect';
   return seconds >= NEVER ? 'never' : `${span(seconds)} after disconnect`;
-}
-
-/** A payload as text if it is text, else as hex; `whole` is its length if `bytes` are only its beginning. */
-export function payload(bytes, whole = bytes.length) {
-  let shown = readable(bytes);
-  const kind = shown === null ? 'hex' : 'text';
-  shown ??= Array.from(bytes.subarray(0, SHOWN / 2), (byte) => byte.toString(16).padStart(2, '0')).join(' ');
-  const isCut = shown.length > SHOWN * 1.5 || whole > (kind === 'hex' ? Math.min(bytes.length, SHOWN / 2) : bytes.length);
-  return { kind, text: isCut ? `${shown.slice(0, SHOWN * 1.5)} …` : shown, isCut };
-}
-
-/** `null` for what is no text. */
-function readable(bytes) {
-  try {
-    // As a stream, since the last character may be cut.
-    const text = new TextDecoder('utf-8', { fatal: true }).decode(bytes, { stream: true });
-    return /[\u0000-\u0008\u000b\u000c\u000e-\u001f\u007f]/.test(text) ? null : text;
-  } catch {
-    return null;
-  }
 }
