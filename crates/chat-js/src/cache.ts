@@ -16,7 +16,11 @@ export class Cache {
   /** The broker's clock minus the device's, as of the last list. */
   skew = 0;
 
-  constructor(readonly user: string) {}
+  /** With a `filter`, the cache has only the chats that match it. */
+  constructor(
+    readonly user: string,
+    readonly filter?: string,
+  ) {}
 
   /** Latest activity first, and then by topic. */
   get summaries(): ChatSummary[] {

@@ -7,7 +7,8 @@ import type { Status } from './client.js';
 import { type Copy, type Need, PAGE } from './copy.js';
 import type { Cursors } from './cursors.js';
 import { ChatError } from './errors.js';
-import { byteLength, type Link, type Publication } from './link.js';
+import { isFilter, matches } from './filter.js';
+import { byteLength, type Link, type Publication, type Receiver } from './link.js';
 import type { MarkOptions, Outbox, Outgoing, Sending } from './outbox.js';
 import { FIELD, hasField, privateAfter } from './private.js';
 import {
@@ -132,6 +133,11 @@ export interface Host {
   readonly status: State<Status>;
   /** Called after each `update` of a chat. The optional modules build on this. */
   readonly observers: Set<(chat: ChatHandle) => void>;
+  /**
+   * They get all messages and notices, also those outside the list. `update` follows each change of
+   * the connection or the cache.
+   */
+  readonly receivers: Set<Receiver & { update(): void }>;
   /** Aborted when the client closes. */
   readonly signal: AbortSignal;
   /** Returns the open connection, once that has received the chat list. */
@@ -225,7 +231,7 @@ export class ChatHandle implements Chat {
   }
 
   async loadOlder(): Promise<void> {
-    const link = this.#requireLink();
+    const link = requireLink(this.host, this.topic);
     if (!this.#copy) throw noMemberOf(this.topic);
     this.#refusal = undefined;
     this.#want(this.#copy.entries.filter(isVisible).length + PAGE);
@@ -329,7 +335,7 @@ export class ChatHandle implements Chat {
 
   /** Reads a page for a window or a listener, without changing the copy. */
   async readPage(request: PageRequest): Promise<Part> {
-    const link = this.#requireLink();
+    const link = requireLink(this.host, this.topic);
     const { messages, next, upto } = await link
       .page(this.topic, request)
       .catch((error: ChatError) => {
@@ -375,13 +381,14 @@ export class ChatHandle implements Chat {
 
   /** The copy may lack the latest change of another device, so this asks the broker for the row. */
   async #toWholeText(link: Link, marks: Marks, { onDelay }: MarkOptions): Promise<Marks> {
-    const since = this.host.cache.sync;
+    const { filter, sync } = this.host.cache;
+    const chats = matches(filter, this.topic) ? { filter, since: sync } : { filter: this.topic };
     let row: Pick<Row, 'private'> | undefined;
     let after: string | undefined;
     do {
       const page = await link.request<ListPage>(
         '$chats/',
-        { count_max: 1, since, after },
+        { count_max: 1, ...chats, after },
         { onDelay },
       );
       row = page.chats.find(({ topic }) => topic === this.topic);
@@ -392,13 +399,6 @@ export class ChatHandle implements Chat {
 
   get #copy(): Copy | undefined {
     return this.host.copy(this.topic);
-  }
-
-  #requireLink(): Link {
-    const link = this.host.link();
-    if (link) return link;
-    const code = this.host.signal.aborted ? 'closed' : 'offline';
-    throw new ChatError(code, `${this.topic}: these messages need a connection`);
   }
 
   #throwRefusal(): void {
@@ -440,6 +440,13 @@ export class ChatHandle implements Chat {
   }
 }
 
+export function requireLink(host: Host, topic: string): Link {
+  const link = host.link();
+  if (link) return link;
+  const code = host.signal.aborted ? 'closed' : 'offline';
+  throw new ChatError(code, `${topic}: these messages need a connection`);
+}
+
 function checkSendOptions(properties: Properties, expiresIn: number | undefined): void {
   const pairs = Object.entries(properties ?? {});
   const isValidPair = ([name, value]: [string, unknown]): boolean =>
@@ -475,6 +482,11 @@ export const isId = (id: unknown): id is string => typeof id === 'string' && /^\
 export function checked(id: unknown): string {
   if (isId(id)) return id;
   throw new ChatError('bad_request', `${String(id).slice(0, 40)} is not a message id`);
+}
+
+export function checkFilter(filter: unknown): void {
+  if (isWellFormed(filter) && isFilter(filter)) return;
+  throw new ChatError('bad_request', 'filter must be a topic filter, such as chat/#');
 }
 
 export const isMqttString = (value: unknown): value is string =>

@@ -1,11 +1,19 @@
 // The client owns the cache and the outbox, and passes the events of the connection to them.
 
 import { Cache } from './cache.js';
-import { type Chat, ChatHandle, type Host, isMqttString, isWellFormed } from './chat.js';
+import {
+  type Chat,
+  ChatHandle,
+  checkFilter,
+  type Host,
+  isMqttString,
+  isWellFormed,
+} from './chat.js';
 import type { ChatSummary } from './copy.js';
 import { Cursors } from './cursors.js';
 import { type Access, Dialer } from './dialer.js';
 import { ChatError, toChatError } from './errors.js';
+import { matches } from './filter.js';
 import type { Link } from './link.js';
 import { Mirror } from './mirror.js';
 import { Outbox, type Outgoing } from './outbox.js';
@@ -34,6 +42,11 @@ export interface Options extends Access {
    * bounds how long a message outlives its history.
    */
   readonly maxAge?: number;
+  /**
+   * A topic filter, such as `chat/#`. The client then lists, stores and reports only the chats that
+   * match it. Clients that share a store need the same filter.
+   */
+  readonly filter?: string;
 }
 
 export interface Status {
@@ -91,6 +104,7 @@ export async function connect(options: Options): Promise<Client> {
   const settings = { ...options, maxAge, store };
   checkOptions(settings);
   checkGlobals();
+  if (settings.filter !== undefined) checkFilter(settings.filter);
   const client = new ChatClient(settings);
   try {
     await client.start();
@@ -184,7 +198,7 @@ export class ChatClient implements Client {
     store.onClear(() => this.#logOut(), this.#locks.signal);
     this.user = user;
     this.#maxAge = options.maxAge;
-    this.#cache = new Cache(user);
+    this.#cache = new Cache(user, options.filter);
     this.#mirror = new Mirror(this.#cache, store, `${prefix}cache/`, this.#locks.signal, report);
     this.#outbox = new Outbox({
       user,
@@ -204,6 +218,7 @@ export class ChatClient implements Client {
       cursors: new Cursors(store, `${prefix}cursors/`, this.#locks.signal, report),
       status: this.status,
       observers: new Set(),
+      receivers: new Set(),
       signal: this.#connection.signal,
       link: () => (this.#link?.isOpen ? this.#link : undefined),
       copy: (topic) => this.#cache.copies.get(topic),
@@ -224,7 +239,11 @@ export class ChatClient implements Client {
         else this.#setState('offline', reason);
       },
       delayed: () => this.#draining?.abort(),
-      message: (topic, entry) => this.#session?.handle(() => this.#takeMessage(topic, entry)),
+      message: (topic, entry) => {
+        for (const receiver of this.host.receivers) receiver.message(topic, entry);
+        if (!matches(options.filter, topic)) return;
+        this.#session?.handle(() => this.#takeMessage(topic, entry));
+      },
       notice: (notice) => this.#takeNotice(notice),
     });
     // Safari restores a page from its back-forward cache without the page's locks.
@@ -342,6 +361,8 @@ export class ChatClient implements Client {
     this.#closeNow();
     this.#locks.abort();
     this.#cache.copies.clear();
+    this.#cache.created = Infinity;
+    for (const receiver of this.host.receivers) receiver.update();
     for (const { key } of this.#outbox.list()) this.#outbox.discard(key);
     for (const topic of this.#handles.keys()) this.#show(topic);
     this.chats.invalidate();
@@ -405,6 +426,8 @@ export class ChatClient implements Client {
 
   #takeNotice(notice: Notice): void {
     const { event, topic } = notice;
+    for (const receiver of this.host.receivers) receiver.notice(notice);
+    if (!matches(this.#cache.filter, topic)) return;
     if ('user' in notice) {
       this.#handles.get(topic)?.watch.takeNotice(notice);
     } else if (event === 'stale') {
@@ -451,6 +474,7 @@ export class ChatClient implements Client {
     this.#mirror.write(topics);
     if (this.#state === 'closed') return;
     for (const topic of topics) this.#show(topic);
+    for (const receiver of this.host.receivers) receiver.update();
     this.chats.invalidate();
   }
 

@@ -1,5 +1,5 @@
-// The main entry point. `timeline`, `quiet`, `copy`, `cache`, `roster` and `excerpt` have the rules
-// and no I/O; the other modules connect them to the broker and the store.
+// The main entry point. `timeline`, `quiet`, `copy`, `cache`, `roster`, `excerpt` and `stream` have
+// the rules and no I/O; the other modules connect them to the broker and the store.
 
 export { bytesOf } from './bytes.js';
 export type { Chat, ChatStatus, Payload, SendOptions } from './chat.js';

@@ -355,7 +355,7 @@ export class Link {
 
   #takePublish({ topic, payload, properties }: IPublishPacket, receiver: Receiver): void {
     const text = decode(payload as Buffer);
-    if (/^\$(chats|history)\//.test(topic)) {
+    if (/^\$(chats|history|timeline)\//.test(topic)) {
       const body = parse(text);
       if (body?.event) receiver.notice(body as Notice);
       else if (body) this.#answers.get(body.request_id)?.(body);

@@ -1,4 +1,4 @@
-// The JSON of `$history/` and `$chats/`, as in `schemas/`, and the user properties of a chat.
+// The JSON of the requests to the broker, as in `schemas/`, and the user properties of a chat.
 
 export const KEY = 'magpie-key';
 export const QUIET = 'magpie-quiet';
@@ -48,6 +48,11 @@ export interface Page {
   gap: boolean;
   /** The client sets this if the broker has applied `without_quiet` or `property`. */
   isFiltered?: boolean;
+}
+
+export interface TimelinePage {
+  messages: (HistoryMessage & { topic: string })[];
+  next: string | null;
 }
 
 export interface Row {

@@ -91,13 +91,13 @@ export class Session {
     this.#isListing = false;
   }
 
-  /** Returns undefined if the broker refuses `since`, because it comes from another cluster. */
+  /** Returns undefined if the broker refuses `since`, as for another cluster or filter. */
   async #pages(since: string | undefined): Promise<ListPage[] | undefined> {
     const pages: ListPage[] = [];
     try {
       let after: string | undefined;
       do {
-        const request = { count_max: COUNT_MAX, since, after };
+        const request = { count_max: COUNT_MAX, filter: this.#cache.filter, since, after };
         const page = await this.#link.request<ListPage>('$chats/', request, {
           onDelay: this.#onDelay,
         });

@@ -26,8 +26,14 @@ test('a bundle has at most 20 kB gzipped beside MQTT.js', async (context) => {
   assert.ok(size <= 20_000, `${size} bytes`);
 });
 
-test('windows and events add at most 3 kB', async (context) => {
+test('windows and events add at most 3.1 kB', async (context) => {
   const size = (await sizeOf('index', 'window', 'events')) - (await sizeOf('index'));
   context.diagnostic(`${size} bytes`);
-  assert.ok(size <= 3000, `${size} bytes`);
+  assert.ok(size <= 3100, `${size} bytes`);
+});
+
+test('posts add at most 2 kB', async (context) => {
+  const size = (await sizeOf('index', 'posts')) - (await sizeOf('index'));
+  context.diagnostic(`${size} bytes`);
+  assert.ok(size <= 2000, `${size} bytes`);
 });

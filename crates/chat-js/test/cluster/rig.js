@@ -406,6 +406,7 @@ class Device {
 /** The schemas of a request and of its answer. */
 function schemasOf(topic, request) {
   if (topic.startsWith('$history/')) return ['pageRequest', 'page'];
+  if (topic === '$timeline/') return ['timelineRequest', 'timeline'];
   if (topic === '$chats/') return ['listRequest', 'list'];
   if ('watch' in request) return ['watchRequest', request.watch ? 'members' : 'done'];
   return request.typing ? ['typingRequest', 'done'] : ['markRequest', 'marks'];
