@@ -51,6 +51,54 @@ test("a row follows the backend's data, the permission, and the private text of 
   await becomes(fields, Array(2).fill([undefined, undefined, true]));
 });
 
+test('a field of the private text that was set offline keeps the fields of other devices', async () => {
+  const [phone, chat] = await member('fields');
+  const [tab, inTab] = await member('fields', chat.topic, { store: phone.store });
+  const [tablet, onTablet] = await member('fields');
+  const stored = async () => JSON.parse((await rowOf('fields')).private ?? '{}');
+  onTablet.setPrivateField('color', 'red');
+  await becomes(() => rowIn(phone).private, '{"color":"red"}');
+  await Promise.all([phone.offline(), tab.offline()]);
+  chat.setPrivateField('pinned', true);
+  onTablet.setPrivateField('archived', true);
+  onTablet.setPrivateField('color', null);
+  await becomes(stored, { archived: true });
+  inTab.setPrivateField('rank', 2);
+  await Promise.all([phone.online(), tab.online()]);
+  const all = { archived: true, pinned: true, rank: 2 };
+  await becomes(stored, all);
+  await becomes(
+    () => [phone, tab, tablet].map((one) => JSON.parse(rowIn(one).private)),
+    [all, all, all],
+  );
+});
+
+test('an edit replaces the mentions', async () => {
+  const [, chat] = await member('author');
+  const [live] = await member('named', chat.topic);
+  const [away] = await member('named', chat.topic);
+  const id = await (await chat.send('hello')).published;
+  await chat.send('hello, named', { mentions: ['named'] });
+  const newest = () => rowIn(live).newest.id;
+  for (const [target, mentions, count] of [
+    [() => id, ['named'], 2],
+    [newest, [], 1],
+    [() => id, ['other'], 0],
+    [newest, undefined, 1],
+  ]) {
+    await away.offline();
+    await (
+      await chat.edit(target(), 'edited', { mentions })
+    ).published;
+    await away.online();
+    const counts = async () => [
+      ...[live, away].map(rowIn).flatMap((row) => [row.mentions, row.mentionedBy.length]),
+      (await cluster.call('POST', '/unread', { users: ['named'] })).users.named.mentions,
+    ];
+    await becomes(counts, Array(5).fill(count));
+  }
+});
+
 test('open views follow the ACL, and only the changed chats get a notice', async () => {
   await cluster.join('chat/untouched', ['ruled']);
   const [device, chat] = await member('ruled');

@@ -172,7 +172,7 @@ class Schedule {
       send: () => send(text),
       burst: () => Promise.all(Array.from({ length: 30 }, (_, index) => send(`${text} ${index};`))),
       edit: async () => {
-        if (own) await chat.edit(own.id, text);
+        if (own) await chat.edit(own.id, text, this.pick([undefined, { mentions }]));
       },
       delete: async () => {
         if (!own) return;
