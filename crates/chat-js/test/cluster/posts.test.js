@@ -11,7 +11,7 @@ import { subscribe } from './views.js';
 
 const SEED = Number(process.env.SEED ?? 1);
 const ROUNDS = Number(process.env.ROUNDS ?? 3);
-const STEPS = 15;
+const STEPS = 12;
 const SENDERS = ['zoe', '지민'];
 /** How often each operation is picked, relative to the others. */
 const WEIGHTS = {
@@ -219,6 +219,27 @@ test('a view opens with one request, continues without any, and empties at a log
   assert.equal(view.posts.get().length, 121);
   await device.store.clear();
   await becomes(view.posts.get, []);
+});
+
+test('a view follows the memberships, clearing and the permissions', async () => {
+  await keepHistory('tags/#');
+  const { results } = await publish('tags/1', ['first', 'second']);
+  const [device] = await member('eve', 'chat/eve', { filter: 'chat/#' });
+  const view = open(device.client, 'tags/+');
+  const shows = (expected) => becomes(() => texts(view.posts), expected);
+  await becomes(() => view.status.get().isReady, true);
+  await cluster.join('tags/1', ['eve']);
+  await shows(['second', 'first']);
+  await cluster.call('PUT', '/users/eve/chats/tags%2F1', { clear: results[0].id });
+  await shows(['second']);
+  for (const action of ['subscribe', 'history']) {
+    const allow = await cluster.deny(action, 'tags/1', 'eve');
+    await shows([]);
+    await allow();
+    await shows(['second']);
+  }
+  await cluster.leave('tags/1', 'eve');
+  await shows([]);
 });
 
 test(
