@@ -20,6 +20,7 @@ import pytest
 
 import packets
 from benchmarks.rig import started
+from benchmarks.test_groups import add
 from kit.api import Json, path
 from kit.chats import device, take
 from kit.cluster import Cluster, Node
@@ -121,12 +122,12 @@ def test_timeline(cluster: Cluster, parameter: Callable[[str, int], int]) -> Non
     time.sleep(LOG_RETAIN_S + 2)
     wait_until("history files", 120, lambda: all(any(it.suffix == ".run" for it in history_files(one)) for one in cluster.nodes), every=1)
     publish(choose(topics, k=2 * len(topics)))
-    meter, expected = Meter(cluster), None
+    meter, expected, rounds = Meter(cluster), None, parameter("rounds", ROUNDS)
     for transport in ("MQTT", "HTTP"):
         reader = Reader(node, transport)
         for name, feed in (("timeline", reader.timeline), ("list and history", reader.list_and_history)):
-            figures: dict[int, list[tuple[float, int, int]]] = {1: [], 2: [], 30: []}
-            for _ in range(ROUNDS):
+            figures: dict[int, list[tuple[float, int, int]]] = {1: [], 2: [], 10: []}
+            for _ in range(rounds):
                 pages, read = feed(), []
                 for number in range(1, max(figures) + 1):
                     reader.requests = reader.bytes = 0
@@ -134,16 +135,16 @@ def test_timeline(cluster: Cluster, parameter: Callable[[str, int], int]) -> Non
                     figures.get(number, []).append((cpu_s, reader.requests, reader.bytes))
                 ids = [it["id"] for page in read for it in page]
                 assert ids == (expected := expected or ids) and len(set(ids)) == PAGE * max(figures)
-            for number, rounds in figures.items():
-                cpu_s, requests, size = map(statistics.median, zip(*rounds, strict=True))
+            for number, samples in figures.items():
+                cpu_s, requests, size = map(statistics.median, zip(*samples, strict=True))
                 print(f"{transport}, {name}, page {number}: {requests} requests, {size / 1000:.1f} kB, {cpu_s * 1000:.1f} ms of CPU")
         reader.connection.close()
 
 
 def test_large_channel(cluster: Cluster, parameter: Callable[[str, int], int]) -> None:
     node, members = cluster.nodes[0], [f"user{number:07}" for number in range(parameter("members", 100_000))]
+    add(node, [(user, CHANNEL) for user in members])
     with ThreadPoolExecutor(8) as pool:
-        list(pool.map(lambda at: node.api.join((user, CHANNEL) for user in members[at:at + 1000]), range(0, len(members), 1000)))
         online = list(pool.map(lambda number: device(cluster.nodes[number % 3], members[number]), range(parameter("online", 2000))))
     worker = device(node, "worker", claims={"root": True})
     worker.subscribe("$events/push/+")
