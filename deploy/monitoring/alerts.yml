@@ -336,6 +336,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A revocation list of the listener {{ $labels.listener }} on {{ $labels.instance }} is outdated. Get a new one from its CA"
+      - alert: MagpieClientCaExpires
+        expr: 0 < magpie_listener_client_ca_expires_seconds < time() + 90 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "A CA of the clients of the listener {{ $labels.listener }} on {{ $labels.instance }} expires within 90 days. Renew it, and the certificates that it has issued"
+      - alert: MagpieClientCasDiffer
+        expr: min by (job, listener) (magpie_listener_client_ca_digest) != max by (job, listener) (magpie_listener_client_ca_digest)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The nodes of {{ $labels.job }} trust different CAs or revoke different certificates on the listener {{ $labels.listener }}. Run magpie ctl alarms to list them"
       - alert: MagpieCertificateRejected
         expr: increase(magpie_tls_reloads_total{outcome="failed"}[1h]) > 0
         labels: {severity: warning}

@@ -21,6 +21,7 @@ from report import wait_until
 pytestmark = [pytest.mark.default, pytest.mark.story]
 
 GUIDE = "guides/tls.md"
+DEVICES_GUIDE = "guides/device-certificates.md"
 PASSWORD = "a password of the test"
 NOT_AUTHORIZED = 0x87
 # HAProxy passes every client on, also one whose certificate it could not verify. 127.0.0.2 is not a trusted proxy.
@@ -78,7 +79,7 @@ def site(magpie: Path) -> Iterator[Site]:
     create = manual.blocks(GUIDE, "sh", "Create a CA and certificates")[0].replace("DNS:localhost", "DNS:localhost,IP:127.0.0.1")
     site.shell(f"{create}\nissue meter-18 clientAuth DNS:meter-18\nissue meter-19 clientAuth DNS:meter-19")
     site.shell(f"{create.replace('-days 90', '-days 3').split('issue node1')[0]}\nissue short serverAuth DNS:localhost")
-    site.shell(manual.blocks(GUIDE, "sh", "Revoke certificates")[0])
+    site.shell(manual.blocks(DEVICES_GUIDE, "sh", "Revoke certificates")[0])
     (listeners,) = manual.blocks(GUIDE, "toml", "Give each listener its own policy")
     for port, name in ((8885, "devices"), (8085, "browsers")):
         listeners = listeners.replace(f"0.0.0.0:{port}", f"127.0.0.1:{site.ports[name]}")
@@ -125,7 +126,7 @@ def test_devices_and_browsers_use_their_own_listeners(site: Site) -> None:
 
 def test_a_changed_list_closes_the_revoked_connection_without_a_command(site: Site) -> None:
     stolen, other = site.device("meter-17"), site.device("meter-18")
-    site.shell(manual.blocks(GUIDE, "sh", "Revoke certificates")[1])
+    site.shell(manual.blocks(DEVICES_GUIDE, "sh", "Revoke certificates")[1])
     assert "Version 1" in run(["openssl", "crl", "-in", site.home / "revoked.pem", "-noout", "-text"]).stdout
     assert stolen.receive(packets.DISCONNECT, 120).code == NOT_AUTHORIZED
     with pytest.raises(packets.Closed):
@@ -134,6 +135,7 @@ def test_a_changed_list_closes_the_revoked_connection_without_a_command(site: Si
     other.close()
     wait_until("the cause is counted", 30, lambda: site.node.api.metric("magpie_connections_closed_total", cause="certificate_revoked") == 1)
     site.node.await_log("the client certificate is revoked")
+    site.node.await_log('certificate="CN=meter-17, serial ')
 
 
 def test_an_outdated_list_in_der_applies_and_raises_an_alarm(site: Site) -> None:

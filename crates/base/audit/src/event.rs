@@ -44,6 +44,8 @@ pub struct Refusal<'a> {
     pub listener: Option<&'a str>,
     /// Topic Name, Topic Filter, or the path of the API.
     pub topic: Option<&'a str>,
+    /// The client certificate that was presented, if it may be the cause.
+    pub certificate: Option<&'a str>,
 }
 
 /// An operation that can be refused.
@@ -117,6 +119,7 @@ impl Refusal<'_> {
             remote = self.remote.map(tracing::field::display),
             listener = self.listener,
             topic = self.topic.map(|topic| tracing::field::debug(cut(topic))),
+            certificate = self.certificate.map(|it| tracing::field::debug(cut(it))),
             repeated = (repeated > 0).then_some(repeated),
             "refused"
         );
@@ -159,6 +162,8 @@ struct RefusalLine<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     listener: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    certificate: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     repeated: Option<u64>,
 }
 
@@ -189,6 +194,7 @@ impl Line {
             remote: refusal.remote,
             topic: refusal.topic.map(cut),
             listener: refusal.listener,
+            certificate: refusal.certificate.map(cut),
             repeated: (repeated > 0).then_some(repeated),
         })
     }

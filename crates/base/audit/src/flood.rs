@@ -35,6 +35,7 @@ struct Who {
     client: Box<str>,
     user: Option<Box<str>>,
     address: Option<IpAddr>,
+    certificate: Option<Box<str>>,
 }
 
 struct Recent {
@@ -100,6 +101,7 @@ impl Key {
                 client: cut(refusal.client).into(),
                 user: refusal.user.map(|user| cut(user).into()),
                 address: refusal.remote.map(|remote| remote.ip()),
+                certificate: refusal.certificate.map(|it| cut(it).into()),
             }),
         }
     }
@@ -117,6 +119,7 @@ impl Repeated {
             remote: self.recent.remote,
             listener: self.key.listener.as_deref(),
             topic: self.recent.topic.as_deref(),
+            certificate: who.and_then(|who| who.certificate.as_deref()),
         }
     }
 }

@@ -17,6 +17,7 @@ fn refusal<'a>(client: &'a str, topic: Option<&'a str>) -> Refusal<'a> {
         remote: Some("10.0.0.1:999".parse().unwrap()),
         listener: None,
         topic,
+        certificate: None,
     }
 }
 

@@ -3,6 +3,10 @@
 crate::description::declare! {
     /// Failed accepts, for instance for lack of file descriptors.
     ACCEPT_ERRORS_TOTAL: Counter = "magpie_accept_errors_total";
+    /// Open connections with this CA in the chain of their client certificate. `key` is the beginning of the SHA-256 of the CA's key.
+    CLIENT_CA_CONNECTIONS: Gauge(ca, key) = "magpie_client_ca_connections";
+    /// Completed TLS handshakes with this CA in the chain of their client certificate.
+    CLIENT_CA_HANDSHAKES_TOTAL: Counter(ca, key) = "magpie_client_ca_handshakes_total";
     /// Time from reading a CONNECT, or the last AUTH that follows it, to writing a successful CONNACK.
     CONNECT_DURATION_SECONDS: Histogram = "magpie_connect_duration_seconds";
     /// Open client connections.
@@ -26,6 +30,10 @@ crate::description::declare! {
     HALF_OPEN_CONNECTIONS: Gauge = "magpie_half_open_connections";
     /// Expiry time of a named listener's own TLS certificate, in Unix seconds.
     LISTENER_CERTIFICATE_EXPIRES_SECONDS: Gauge(listener) = "magpie_listener_certificate_expires_seconds";
+    /// A digest of the CAs that a listener trusts, and of the certificates that its lists revoke.
+    LISTENER_CLIENT_CA_DIGEST: Gauge(listener) = "magpie_listener_client_ca_digest";
+    /// When the first CA in a listener's `tls_client_ca`, or in the chains of its connected clients, expires, in Unix seconds.
+    LISTENER_CLIENT_CA_EXPIRES_SECONDS: Gauge(listener) = "magpie_listener_client_ca_expires_seconds";
     /// Open client connections of a listener.
     LISTENER_CONNECTIONS: Gauge(listener) = "magpie_listener_connections";
     /// Network connections to a listener, including those that it refused.

@@ -6,6 +6,7 @@
 mod chain;
 mod failure;
 mod files;
+mod issuers;
 mod names;
 mod pem;
 mod revocation;
@@ -22,10 +23,11 @@ use rustls::{ClientConfig, ConfigBuilder, ServerConfig, WantsVerifier};
 pub use chain::has_lost_intermediates;
 pub use failure::explain;
 pub use files::{Error, authorities, certificates, private_key, read_pem};
+pub use issuers::{Chain, IssuerUse, Issuers};
 pub use magpie_clock::Clock;
 pub use names::{CertificateDetails, CertificateNames, has_short_rsa_key, is_ca, names};
 pub use pem::{PemError, clean_pem};
-pub use revocation::{CertificateId, ClientCas};
+pub use revocation::{ClientCas, Distrust};
 pub use validity::Validity;
 
 /// The crypto provider of all connections.

@@ -14,8 +14,8 @@ const NAMES_MAX: usize = 64;
 /// The names in a client certificate; those that are not UTF-8 are left out.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CertificateNames {
-    /// The ids of all certificates that the client has presented, by which a later revocation list finds it.
-    pub chain: Vec<crate::CertificateId>,
+    /// The verified chain, by which later CAs and revocation lists judge the client.
+    pub chain: crate::Chain,
     /// The Common Name of the subject, the last if there are several.
     pub common_name: Option<String>,
     /// Alternative names that are DNS names.
@@ -41,6 +41,16 @@ pub struct CertificateDetails {
     pub expires_ms: u64,
 }
 
+impl CertificateNames {
+    /// Names the certificate for a log; `None` if the node has not seen it.
+    #[must_use]
+    pub fn describe(&self) -> Option<String> {
+        let CertificateDetails { serial, issuer, .. } = self.details.as_ref()?;
+        let name = self.common_name.as_deref().unwrap_or_default();
+        Some(format!("CN={name}, serial {serial}, issued by {issuer}"))
+    }
+}
+
 impl CertificateDetails {
     fn of(certificate: &X509Certificate<'_>) -> Self {
         let mut serial = String::new();
@@ -58,7 +68,7 @@ impl CertificateDetails {
     }
 }
 
-/// Extracts the names and details of a verified certificate; empty if it cannot be parsed.
+/// Extracts the names and details of a certificate; empty if it cannot be parsed.
 #[must_use]
 pub fn names(der: &[u8]) -> CertificateNames {
     let mut names = CertificateNames::default();

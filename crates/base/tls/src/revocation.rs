@@ -1,54 +1,66 @@
-//! Certificate revocation lists (CRLs), and the CAs of client certificates to which they belong.
+//! The CAs of client certificates, and their certificate revocation lists (CRLs).
 //!
-//! The lists are checked once, when they are read, and become sets of [`CertificateId`]s. A lookup
-//! is therefore cheap enough for every open connection at a reload (ADR 72). A certificate is
-//! revoked only if a list names it: a missing or outdated list locks no client out.
+//! A list belongs to the CA whose key verifies it. That is found out once for each CA, so a lookup
+//! is cheap enough for every open connection at a reload (ADR 72). A certificate is revoked only if
+//! a list names it: a missing or outdated list locks no client out.
 
 mod file;
-mod id;
+mod list;
+mod name;
+mod signature;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::SystemTime;
 
+use parking_lot::RwLock;
 use rustls::RootCertStore;
-use rustls::pki_types::CertificateDer;
-use x509_parser::oid_registry::OID_X509_EXT_ISSUER;
-use x509_parser::prelude::{CertificateRevocationList, FromDer as _, ReasonCode, X509Certificate};
+use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, UnixTime};
+use sha2::{Digest as _, Sha256};
+use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
+use x509_parser::prelude::{FromDer as _, ParsedExtension, X509Certificate};
 
 use crate::files::{Error, certificates, trust_anchors};
-pub use id::CertificateId;
+use crate::issuers::{Ca, Chain, Issuer, Link, Serial, first_u32};
+use list::{List, revoke};
+use signature::Signed;
+
+/// The lists of this many CAs are remembered. Only a trusted CA can create another.
+const KNOWN_CAS_MAX: usize = 4096;
 
 /// The CAs that a listener trusts to issue client certificates, and what they have revoked.
 #[derive(Debug)]
 pub struct ClientCas {
-    certificates: Vec<CertificateDer<'static>>,
+    trusted: Vec<Trusted>,
+    /// In the order of `trusted`.
     roots: RootCertStore,
-    /// By the issuer's name in DER.
-    lists: BTreeMap<Vec<u8>, List>,
-    /// Stands for all that the revoked CAs of the file have issued. Their clients need not present them.
-    of_revoked_cas: HashSet<CertificateId>,
+    algorithms: &'static [&'static dyn SignatureVerificationAlgorithm],
+    /// The CAs of the file that a list revokes. Their clients need not present them.
+    revoked: Vec<Trusted>,
+    /// The oldest first.
+    lists: Vec<List>,
+    /// For each CA that was asked about, the indexes of its lists.
+    known: RwLock<HashMap<Ca, Arc<[usize]>>>,
 }
 
-/// The union of all lists of one issuer.
-#[derive(Debug, Default)]
-struct List {
-    issuer: String,
-    signer: Signer,
-    revoked: HashSet<CertificateId>,
-    /// The latest announced update, in Unix seconds.
-    next_update_s: Option<u64>,
+/// A certificate of `tls_client_ca`.
+#[derive(Debug)]
+struct Trusted {
+    der: CertificateDer<'static>,
+    ca: Ca,
+    expires_s: u64,
+    key_id: Option<Box<[u8]>>,
+    is_root: bool,
 }
 
-#[derive(Debug, Default)]
-enum Signer {
-    /// A root CA of the file, with this public key.
-    Root(Vec<u8>),
-    /// An intermediate CA of the file.
-    Intermediate,
-    /// A CA that is not in the file, such as an intermediate CA that the clients send.
-    #[default]
-    Unknown,
+/// Why a client whose chain was once verified may not stay.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Distrust {
+    /// A list revokes a certificate of the chain.
+    Revoked,
+    /// No CA of the chain is trusted any longer.
+    CaRemoved,
 }
 
 impl ClientCas {
@@ -58,11 +70,18 @@ impl ClientCas {
     /// As [`authorities`](crate::authorities).
     pub fn read(path: &Path) -> Result<Self, Error> {
         let certificates = certificates(path)?;
+        let roots = trust_anchors(path, &certificates)?;
+        let trusted: Option<_> = certificates.into_iter().map(Trusted::of).collect();
         Ok(Self {
-            roots: trust_anchors(path, &certificates)?,
-            certificates,
-            lists: BTreeMap::new(),
-            of_revoked_cas: HashSet::new(),
+            trusted: trusted.ok_or_else(|| Error::NoAuthority {
+                path: path.to_owned(),
+                error: rustls::CertificateError::BadEncoding.into(),
+            })?,
+            roots,
+            algorithms: crate::provider().signature_verification_algorithms.all,
+            revoked: Vec::new(),
+            lists: Vec::new(),
+            known: RwLock::default(),
         })
     }
 
@@ -77,13 +96,19 @@ impl ClientCas {
             why,
         };
         for der in file::split(crate::files::content(path)?).map_err(unusable)? {
-            self.add(&der).map_err(unusable)?;
+            let mut list = List::parse(&der).map_err(unusable)?;
+            list.signers = self.signers_of(&list).map_err(unusable)?;
+            self.lists.push(list);
         }
-        while self.remove_revoked_ca() {}
-        if self.certificates.is_empty() {
+        (self.lists).sort_by_cached_key(|it| (it.edition.clone(), it.is_delta, it.next_update_s));
+        // Removing a CA revokes those that it has issued.
+        while let Some(at) = self.trusted.iter().position(|it| self.is_revoked_ca(it)) {
+            self.revoked.push(self.trusted.remove(at));
+            self.roots.roots.remove(at);
+        }
+        if self.trusted.is_empty() {
             return Err(unusable("revokes every trusted CA".to_owned()));
         }
-        self.roots = trust_anchors(path, &self.certificates)?;
         Ok(self)
     }
 
@@ -93,23 +118,83 @@ impl ClientCas {
         &self.roots
     }
 
-    /// Whether there is any list.
+    /// Finds a valid path from a client's certificate to a trusted CA, on which nothing is revoked.
     #[must_use]
-    pub fn has_lists(&self) -> bool {
-        !self.lists.is_empty()
+    pub fn verify(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Option<Chain> {
+        let found = std::cell::Cell::new(None);
+        let accept = |path: &VerifiedPath<'_>| {
+            let chain = self.chain_of(path).filter(|it| !self.is_revoked(it));
+            found.set(Some(chain.ok_or(webpki::Error::CertRevoked)?));
+            Ok(())
+        };
+        let certificate = EndEntityCert::try_from(certificate).ok()?;
+        let verified = certificate.verify_for_usage(
+            self.algorithms,
+            &self.roots.roots,
+            intermediates,
+            now,
+            KeyUsage::client_auth(),
+            None,
+            Some(&accept),
+        );
+        found.take().filter(|_| verified.is_ok())
     }
 
-    /// Whether a list revokes the certificates that have this id.
+    /// Whether a list revokes a certificate of the chain, which other CAs may have verified.
     #[must_use]
-    pub fn is_revoked(&self, id: &CertificateId) -> bool {
-        self.of_revoked_cas.contains(id)
-            || self.lists.values().any(|list| list.revoked.contains(id))
+    pub fn is_revoked(&self, chain: &Chain) -> bool {
+        let anchor = chain.0.last().map(|it| &it.issuer.ca);
+        anchor.is_some_and(|it| self.has_lost_trust(it))
+            || (chain.0.iter()).any(|it| self.has_revoked(&it.issuer.ca, &it.serial))
+    }
+
+    /// Judges the chain of an open connection, which earlier CAs and lists have accepted.
+    #[must_use]
+    pub fn distrusts(&self, chain: &Chain) -> Option<Distrust> {
+        if self.is_revoked(chain) {
+            return Some(Distrust::Revoked);
+        }
+        let is_trusted = chain.0.is_empty() || chain.0.iter().any(|it| self.trusts(&it.issuer.ca));
+        (!is_trusted).then_some(Distrust::CaRemoved)
+    }
+
+    /// When the first CA expires, in Unix seconds. A CA with several certificates lasts until the last.
+    #[must_use]
+    pub fn expires_s(&self) -> u64 {
+        let mut ends = HashMap::new();
+        for it in &self.trusted {
+            let end = ends.entry(&it.ca).or_default();
+            *end = it.expires_s.max(*end);
+        }
+        ends.into_values().min().unwrap_or(0)
     }
 
     /// When the first list becomes outdated, in Unix seconds; `None` if no list announces an update.
     #[must_use]
     pub fn next_update_s(&self) -> Option<u64> {
-        self.lists.values().filter_map(|it| it.next_update_s).min()
+        self.current().filter_map(|it| it.next_update_s).min()
+    }
+
+    /// Is equal on nodes that trust the same CAs and revoke the same certificates, whatever the dates of their lists.
+    #[must_use]
+    pub fn digest(&self) -> u32 {
+        let mut facts = BTreeSet::new();
+        facts.extend((self.trusted.iter()).map(|it| [&*it.ca.name, &*it.ca.key].concat()));
+        for list in &self.lists {
+            let signer = list.signers.iter().min();
+            let signer = signer.map_or(list.issuer.as_bytes(), |it| &it.key);
+            let signer = Sha256::digest(signer);
+            let entries = list.entries.keys().filter(|it| self.still_names(list, it));
+            facts.extend(entries.map(|it| [&signer[..], &it.0].concat()));
+        }
+        let mut hash = Sha256::new();
+        facts.iter().for_each(|it| hash.update(it));
+        first_u32(&hash.finalize()).max(1)
     }
 
     /// Problems of the lists that do not prevent their use.
@@ -117,125 +202,175 @@ impl ClientCas {
     pub fn warnings(&self, now: SystemTime) -> Vec<String> {
         let now_s = now.duration_since(SystemTime::UNIX_EPOCH);
         let now_s = now_s.unwrap_or_default().as_secs();
-        let mut warnings = Vec::new();
-        for list in self.lists.values() {
-            let issuer = &list.issuer;
+        let mut warnings = BTreeSet::new();
+        for list in self.current() {
+            let mut warn = |what| warnings.insert(format!("the list of {:?} {what}", list.issuer));
             if list.next_update_s.is_some_and(|it| it < now_s) {
-                warnings.push(format!(
-                    "the list of {issuer:?} is outdated; it still applies, but get a new one from that CA"
-                ));
+                warn("is outdated; it still applies, but get a new one from that CA");
             }
-            if matches!(list.signer, Signer::Unknown) {
-                warnings.push(format!(
-                    "the list of {issuer:?} belongs to no CA in tls_client_ca, so its signature is not checked; \
-                     if that is an intermediate CA of your clients, add its certificate there"
-                ));
+            if list.signers.is_empty() {
+                warn(
+                    "belongs to no CA in tls_client_ca, so it applies only to clients that present the CA which has signed it; \
+                     add that CA's certificate there, or remove the list if that CA is no longer trusted",
+                );
+            }
+            if list.has_unknown_critical_extension {
+                warn("has an unknown critical extension, which is ignored; the list still applies");
             }
         }
-        warnings
+        warnings.into_iter().collect()
     }
 
     /// The issuers whose certificates `other` trusts too, although it lacks their list or a part of it.
     pub fn lists_missing_in<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a str> {
-        let keys = other.public_keys();
-        let shares_ca = !self.public_keys().is_disjoint(&keys);
-        let missing = self.lists.iter().filter(move |(name, list)| {
-            let applies = match &list.signer {
-                Signer::Root(key) => keys.contains(key),
-                Signer::Intermediate | Signer::Unknown => shares_ca,
+        let shares_ca = self.trusted.iter().any(|it| other.trusts(&it.ca));
+        let is_root = |ca: &Ca| self.trusted.iter().any(|it| it.is_root && it.ca == *ca);
+        let missing = self.lists.iter().filter(move |list| {
+            let applies = match list.signers.iter().any(is_root) {
+                true => list.signers.iter().any(|it| other.trusts(it)),
+                false => shares_ca,
             };
-            let theirs = other.lists.get(*name);
-            applies && theirs.is_none_or(|it| !it.revoked.is_superset(&list.revoked))
+            let theirs = Vec::from_iter(other.lists.iter().filter(|it| it.name == list.name));
+            let mut named = list.entries.keys().filter(|it| self.still_names(list, it));
+            applies && (theirs.is_empty() || named.any(|it| !revoke(theirs.iter().copied(), it)))
         });
-        missing.map(|(_, list)| list.issuer.as_str())
+        missing.map(|list| list.issuer.as_str())
     }
 
-    fn add(&mut self, der: &[u8]) -> Result<(), String> {
-        let parsed = CertificateRevocationList::from_der(der);
-        let (_, crl) = parsed.map_err(|_| file::DAMAGED.to_owned())?;
-        let (issuer, signer) = (crl.issuer(), self.signer_of(&crl)?);
-        let list = self.lists.entry(issuer.as_raw().to_vec()).or_default();
-        list.issuer = issuer.to_string();
-        list.signer = signer;
-        // A time before 1970 counts as just after it, because 0 means "never" in a metric.
-        let next_update_s = crl.next_update().map(|it| it.timestamp().max(1));
-        list.next_update_s = list.next_update_s.max(next_update_s.map(i64::unsigned_abs));
-        for entry in crl.iter_revoked_certificates() {
-            if entry.find_extension(&OID_X509_EXT_ISSUER).is_some() {
-                return Err(
-                    "has an indirect list, which is not supported; use the list of each CA"
-                        .to_owned(),
-                );
-            }
-            if entry.reason_code().map(|it| it.1) != Some(ReasonCode::RemoveFromCRL) {
-                let id = CertificateId::of_serial(issuer, entry.raw_serial());
-                list.revoked.insert(id);
-            }
+    fn trusts(&self, ca: &Ca) -> bool {
+        self.trusted.iter().any(|it| it.ca == *ca)
+    }
+
+    /// A CA stays trusted while the file has another certificate of it.
+    fn has_lost_trust(&self, ca: &Ca) -> bool {
+        self.revoked.iter().any(|it| it.ca == *ca) && !self.trusts(ca)
+    }
+
+    fn has_revoked(&self, ca: &Ca, serial: &Serial) -> bool {
+        !self.lists.is_empty()
+            && revoke(self.lists_of(ca).iter().map(|at| &self.lists[*at]), serial)
+    }
+
+    /// Whether an entry of the list is in force.
+    fn still_names(&self, list: &List, serial: &Serial) -> bool {
+        let same = self.lists.iter();
+        list.entries.get(serial) == Some(&list::Entry::Revoked)
+            || revoke(
+                same.filter(|it| it.name == list.name && it.signers == list.signers),
+                serial,
+            )
+    }
+
+    fn lists_of(&self, ca: &Ca) -> Arc<[usize]> {
+        if let Some(found) = self.known.read().get(ca) {
+            return Arc::clone(found);
         }
-        Ok(())
+        let found = Arc::from_iter((0..self.lists.len()).filter(|at| self.lists[*at].is_of(ca)));
+        let mut known = self.known.write();
+        if known.len() >= KNOWN_CAS_MAX {
+            known.clear();
+        }
+        known.insert(ca.clone(), Arc::clone(&found));
+        found
     }
 
-    /// Returns whether there was a revoked CA. Removing it may revoke others, which it has issued.
-    fn remove_revoked_ca(&mut self) -> bool {
-        let is_revoked = |der: &CertificateDer<'_>| {
-            let mut ids = CertificateId::of(der).into_iter().flatten();
-            ids.any(|id| self.is_revoked(&id))
-        };
-        let Some(at) = self.certificates.iter().position(is_revoked) else {
+    /// The lists that no later one replaces.
+    fn current(&self) -> impl Iterator<Item = &List> {
+        let mut current = HashMap::new();
+        for list in &self.lists {
+            let subject = (&list.name, &list.signers, &list.scope);
+            current.remove(&(subject, true));
+            current.insert((subject, list.is_delta), list);
+        }
+        current.into_values()
+    }
+
+    fn chain_of(&self, path: &VerifiedPath<'_>) -> Option<Chain> {
+        let mut serial = Serial::of(path.end_entity().serial());
+        let mut links = Vec::new();
+        for certificate in path.intermediate_certificates() {
+            let der = certificate.der();
+            let (_, parsed) = X509Certificate::from_der(&der).ok()?;
+            let (ca, expires_s) = (Ca::of(&parsed), Some(expiry_s(&parsed)));
+            links.push(Link {
+                issuer: Arc::new(Issuer { ca, expires_s }),
+                serial: std::mem::replace(&mut serial, Serial::of(certificate.serial())),
+            });
+        }
+        let at = self.roots.roots.iter().position(|it| it == path.anchor())?;
+        let (ca, expires_s) = (self.trusted[at].ca.clone(), None);
+        let issuer = Arc::new(Issuer { ca, expires_s });
+        links.push(Link { issuer, serial });
+        Some(Chain(links.into()))
+    }
+
+    fn is_revoked_ca(&self, trusted: &Trusted) -> bool {
+        let Ok((_, it)) = X509Certificate::from_der(&trusted.der) else {
             return false;
         };
-        let der = self.certificates.remove(at);
-        if let Ok((_, ca)) = X509Certificate::from_der(&der) {
-            // The CA may have a second certificate, or a successor of the same name.
-            let namesakes = self.parsed().filter(|it| it.subject() == ca.subject());
-            let trusted =
-                HashSet::<_>::from_iter(namesakes.flat_map(|it| CertificateId::issued_by(&it)));
-            let ids = CertificateId::issued_by(&ca).into_iter();
-            self.of_revoked_cas
-                .extend(ids.filter(|it| !trusted.contains(it)));
-        }
-        true
-    }
-
-    /// Fails if the file has CAs with the name of the list's issuer, and none of them has signed it.
-    fn signer_of(&self, crl: &CertificateRevocationList<'_>) -> Result<Signer, String> {
-        let issuer = crl.issuer();
-        let named = self
-            .parsed()
-            .filter(|it| it.subject().as_raw() == issuer.as_raw());
-        let named = Vec::from_iter(named);
-        match named.iter().find(|ca| has_signed(ca, crl)) {
-            Some(ca) if ca.subject() == ca.issuer() => {
-                Ok(Signer::Root(ca.public_key().raw.to_vec()))
+        let serial = Serial::of(it.raw_serial());
+        let message = it.tbs_certificate.as_ref();
+        let signed = Signed::new(message, &it.signature_algorithm, &it.signature_value.data);
+        let all = self.trusted.iter().chain(&self.revoked).map(|it| &it.ca);
+        let mut issuers = all.filter(|ca| *ca.name == *it.issuer().as_raw());
+        match issuers.find(|ca| signed.as_ref().is_none_or(|it| it.is_by(ca))) {
+            Some(issuer) => self.has_lost_trust(issuer) || self.has_revoked(issuer, &serial),
+            // The key of its issuer is unknown, so only the name can tell.
+            None => {
+                let unsigned = self.lists.iter().filter(|list| list.signers.is_empty());
+                revoke(unsigned.filter(|list| list.name.fits(it.issuer())), &serial)
             }
-            Some(_) => Ok(Signer::Intermediate),
-            None if named.is_empty() => Ok(Signer::Unknown),
-            None => Err(format!(
-                "has a list of {:?} whose signature does not match the trusted CA of that name; \
-                 get the list from that CA again, signed with SHA-256",
-                issuer.to_string()
-            )),
         }
     }
 
-    fn public_keys(&self) -> HashSet<Vec<u8>> {
-        self.parsed()
-            .map(|it| it.public_key().raw.to_vec())
-            .collect()
-    }
-
-    fn parsed(&self) -> impl Iterator<Item = X509Certificate<'_>> {
-        let certificates = self.certificates.iter();
-        certificates.filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1))
+    /// Fails if the list claims to be of a trusted CA, which has not signed it.
+    fn signers_of(&self, list: &List) -> Result<Vec<Ca>, String> {
+        let (named, others): (Vec<_>, _) = self.trusted.iter().partition(|it| list.names(&it.ca));
+        // The name matters only between CAs that share a key.
+        for candidates in [&named, &others] {
+            let signers = candidates.iter().filter(|it| list.signed.is_by(&it.ca));
+            let signers = Vec::from_iter(signers.map(|it| it.ca.clone()));
+            if !signers.is_empty() {
+                return Ok(signers);
+            }
+        }
+        let names_other_key = |it: &&Trusted| {
+            let key_ids = it.key_id.as_ref().zip(list.key_id.as_ref());
+            key_ids.is_some_and(|(own, named)| own != named)
+        };
+        if named.iter().all(names_other_key) {
+            return Ok(Vec::new());
+        }
+        Err(format!(
+            "has a list of {:?} whose signature does not match the trusted CA of that name; get the list from that CA again. \
+             If it is the list of another CA with that name, add that CA to tls_client_ca, or remove its list",
+            list.issuer
+        ))
     }
 }
 
-fn has_signed(ca: &X509Certificate<'_>, crl: &CertificateRevocationList<'_>) -> bool {
-    let key = &ca.public_key().subject_public_key.data;
-    let (message, signature) = (crl.tbs_cert_list.as_ref(), &crl.signature_value.data);
-    let algorithms = crate::provider().signature_verification_algorithms.all;
-    let mut algorithms = algorithms.iter();
-    algorithms.any(|it| it.verify_signature(key, message, signature).is_ok())
+impl Trusted {
+    fn of(der: CertificateDer<'static>) -> Option<Self> {
+        let (_, parsed) = X509Certificate::from_der(&der).ok()?;
+        let mut extensions = parsed.iter_extensions();
+        let key_id = extensions.find_map(|it| match it.parsed_extension() {
+            ParsedExtension::SubjectKeyIdentifier(it) => Some(it.0.into()),
+            _ => None,
+        });
+        Some(Self {
+            ca: Ca::of(&parsed),
+            expires_s: expiry_s(&parsed),
+            key_id,
+            is_root: parsed.subject() == parsed.issuer(),
+            der: der.clone(),
+        })
+    }
+}
+
+/// A time before 1970 counts as just after it, because 0 means "never" in a metric.
+fn expiry_s(certificate: &X509Certificate<'_>) -> u64 {
+    let seconds = certificate.validity().not_after.timestamp();
+    seconds.max(1).unsigned_abs()
 }
 
 #[cfg(test)]

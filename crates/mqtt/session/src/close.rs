@@ -56,6 +56,8 @@ pub enum Eviction {
     NotAuthorized,
     /// A revocation list names the client's certificate.
     CertificateRevoked,
+    /// The CA of the client's certificate is no longer trusted.
+    CaRemoved,
     /// The client's token is revoked. It gets the same reason codes as for an expired one.
     TokenRevoked,
 }
@@ -68,9 +70,10 @@ impl Eviction {
             Self::ShuttingDown => ReasonCode::ServerShuttingDown,
             // DISCONNECT has no 0x8A.
             Self::Kicked | Self::Banned => ReasonCode::AdministrativeAction,
-            Self::NotAuthorized | Self::CertificateRevoked | Self::TokenRevoked => {
-                ReasonCode::NotAuthorized
-            }
+            Self::NotAuthorized
+            | Self::CertificateRevoked
+            | Self::CaRemoved
+            | Self::TokenRevoked => ReasonCode::NotAuthorized,
             Self::QuotaExceeded | Self::MemoryShort => ReasonCode::QuotaExceeded,
             Self::Busy => ReasonCode::ServerBusy,
             Self::RateTooHigh => ReasonCode::MessageRateTooHigh,
@@ -82,7 +85,7 @@ impl Eviction {
         match self {
             // CONNACK has no 0x8B, 0x8E or 0x98.
             Self::TakenOver | Self::ShuttingDown => ReasonCode::ServerUnavailable,
-            Self::Kicked | Self::NotAuthorized | Self::CertificateRevoked => {
+            Self::Kicked | Self::NotAuthorized | Self::CertificateRevoked | Self::CaRemoved => {
                 ReasonCode::NotAuthorized
             }
             Self::TokenRevoked => ReasonCode::BadUserNameOrPassword,

@@ -62,7 +62,7 @@ impl Https {
         stream: TcpStream,
     ) -> std::io::Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>> {
         stream.set_nodelay(true)?;
-        let server = self.tls.server().expect("`load` has set the certificate");
+        let (server, _) = self.tls.server().expect("`load` has set the certificate");
         TlsAcceptor::from(server).accept(stream).await
     }
 }

@@ -14,7 +14,7 @@ use magpie_framing::client_hello::{self, HELLO_BYTES_MAX};
 use magpie_framing::forwarded;
 use magpie_framing::proxy_header::{self, ProxyHeader};
 use magpie_framing::upgrade::{self, HEAD_BYTES_MAX, Refusal};
-use magpie_tls::{CertificateId, CertificateNames};
+use magpie_tls::CertificateNames;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -44,14 +44,26 @@ const PEEK_BYTES: usize = 512;
 pub enum OpeningError {
     /// The first bytes are not a PROXY header.
     ProxyHeader,
-    /// The TLS handshake failed.
-    Tls(io::Error),
+    /// The TLS handshake failed, possibly after the client has presented this certificate.
+    Tls(io::Error, Option<Arc<CertificateNames>>),
     /// The upgrade request was refused. The text is the refused path or origin.
     Upgrade(Refusal, Option<String>),
     /// The caller refused the client behind a proxy.
     NotAdmitted,
     /// The client closed the connection, or it broke.
     Ended,
+}
+
+/// Waits until the first bytes show whether a PROXY header follows. It consumes nothing.
+pub async fn begins_with_proxy_header(socket: &mut TcpStream) -> bool {
+    let mut begins = None;
+    let is_enough = |bytes: &[u8]| {
+        begins = proxy_header::begins(bytes);
+        Ok(begins.is_some())
+    };
+    // The caller's next read reports a failure of the socket.
+    let _ = waiting::wait_for::<{ proxy_header::SIGNATURE_BYTES }>(socket, is_enough).await;
+    begins.unwrap_or(false)
 }
 
 /// Reads exactly the PROXY header.
@@ -108,8 +120,8 @@ pub async fn open(
         }
         Transport::Tls | Transport::Wss => {
             // The future is boxed, so that a connection that sends nothing does not hold the memory for a handshake.
-            let stream = Box::pin(handshake(tls, socket, turn)).await?;
-            peer.certificate = certificate(&stream).map(Arc::new).or(peer.certificate);
+            let (stream, certificate) = Box::pin(handshake(tls, socket, turn)).await?;
+            peer.certificate = certificate.or(peer.certificate);
             Stream::Tls(Box::new(stream))
         }
     };
@@ -160,7 +172,7 @@ pub async fn begun(
                 complete.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
             };
             let waiting = waiting::wait_for::<HELLO_BYTES_MAX>(socket, is_enough);
-            waiting.await.map_err(OpeningError::Tls)
+            waiting.await.map_err(|it| OpeningError::Tls(it, None))
         }
         Transport::Ws => {
             // Only the request's completeness matters here.
@@ -179,9 +191,10 @@ async fn handshake(
     tls: Option<&Tls>,
     socket: TcpStream,
     turn: impl Send + 'static,
-) -> Result<TlsStream<TcpStream>, OpeningError> {
+) -> Result<(TlsStream<TcpStream>, Option<Arc<CertificateNames>>), OpeningError> {
     // A TLS listener is never opened without its certificate.
-    let server = tls.and_then(Tls::server).ok_or(OpeningError::Ended)?;
+    let tls = tls.ok_or(OpeningError::Ended)?;
+    let (server, verification) = tls.server().ok_or(OpeningError::Ended)?;
     let mut accept = TlsAcceptor::from(server).accept_with(socket, |session| {
         session.set_buffer_limit(Some(TLS_BYTES_MAX));
     });
@@ -191,25 +204,19 @@ async fn handshake(
         drop(turn);
         (polled, accept)
     });
-    match first.await.map_err(|_| OpeningError::Ended)? {
+    let outcome = match first.await.map_err(|_| OpeningError::Ended)? {
         (Poll::Ready(outcome), _) => outcome,
         (Poll::Pending, accept) => accept.await,
+    };
+    let mut certificate = verification.and_then(|it| it.take_presented());
+    if let (Ok(_), Some(certificate)) = (&outcome, &mut certificate) {
+        tls.issuers().share(&mut certificate.chain);
     }
-    .map_err(OpeningError::Tls)
-}
-
-/// The names in the client certificate that the handshake verified.
-fn certificate(stream: &TlsStream<TcpStream>) -> Option<CertificateNames> {
-    let (_, session) = stream.get_ref();
-    let chain = session.peer_certificates()?;
-    Some(CertificateNames {
-        chain: chain
-            .iter()
-            .filter_map(|it| CertificateId::of(it))
-            .flatten()
-            .collect(),
-        ..magpie_tls::names(chain.first()?)
-    })
+    let certificate = certificate.map(Arc::new);
+    match outcome {
+        Ok(stream) => Ok((stream, certificate)),
+        Err(error) => Err(OpeningError::Tls(error, certificate)),
+    }
 }
 
 /// Reads and answers the upgrade request. Returns the client's address.

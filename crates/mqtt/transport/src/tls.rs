@@ -12,13 +12,14 @@ use std::sync::Arc;
 
 use bytesize::ByteSize;
 use magpie_config::Problem;
-use magpie_tls::{CertificateId, Clock};
+use magpie_tls::{Clock, Issuers};
 use parking_lot::RwLock;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::server::NoServerSessionStorage;
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 
 pub use certificate::{CertificateFiles, ServerCertificate};
+pub(crate) use client_ca::Verification;
 pub use client_ca::{ClientCaFiles, ClientVerifier};
 pub use refusal::{is_alpn_refused, why_certificate_refused};
 pub use tickets::TicketKeys;
@@ -83,13 +84,14 @@ pub struct Tls {
     tickets: Arc<TicketKeys>,
     clock: Clock,
     loaded: RwLock<Loaded>,
+    issuers: Issuers,
 }
 
 #[derive(Default)]
 struct Loaded {
     certificate: Option<ServerCertificate>,
     verifier: Option<Arc<ClientVerifier>>,
-    /// For new connections. An existing connection keeps the one that it started with.
+    /// For new connections, unless they need a verifier. An existing connection keeps the one that it started with.
     server: Option<Arc<ServerConfig>>,
 }
 
@@ -102,6 +104,7 @@ impl Tls {
             tickets,
             clock,
             loaded: RwLock::default(),
+            issuers: Issuers::default(),
         }
     }
 
@@ -115,34 +118,43 @@ impl Tls {
     pub fn set_certificate(&self, certificate: ServerCertificate) {
         let mut loaded = self.loaded.write();
         loaded.certificate = Some(certificate);
-        loaded.server = self.build(&loaded);
+        loaded.server = self.build(&loaded, None);
     }
 
     /// Uses these CAs and revocation lists from now on.
     pub fn set_verifier(&self, verifier: Arc<ClientVerifier>) {
-        let mut loaded = self.loaded.write();
-        loaded.verifier = Some(verifier);
-        loaded.server = self.build(&loaded);
+        self.loaded.write().verifier = Some(verifier);
     }
 
-    /// Whether the current lists revoke a certificate that a client has presented, possibly before they were loaded.
+    /// The current CAs and revocation lists, if the listener has any.
     #[must_use]
-    pub fn has_revoked(&self, presented: &[CertificateId]) -> bool {
+    pub fn verifier(&self) -> Option<Arc<ClientVerifier>> {
+        self.loaded.read().verifier.clone()
+    }
+
+    /// The CAs of the clients' certificates.
+    #[must_use]
+    pub const fn issuers(&self) -> &Issuers {
+        &self.issuers
+    }
+
+    /// The configuration for one handshake. rustls does not tell which path it has verified, so each handshake has its own verifier.
+    pub(crate) fn server(&self) -> Option<(Arc<ServerConfig>, Option<Arc<Verification>>)> {
         let loaded = self.loaded.read();
-        loaded.verifier.as_ref().is_some_and(|verifier| {
-            let mut chain = presented.iter();
-            chain.any(|id| verifier.cas().is_revoked(id))
-        })
+        let verification = (loaded.verifier.clone()).map(|it| Arc::new(Verification::new(it)));
+        let server = loaded.server.clone();
+        let server = server.or_else(|| self.build(&loaded, verification.clone()))?;
+        Some((server, verification))
     }
 
-    pub(crate) fn server(&self) -> Option<Arc<ServerConfig>> {
-        self.loaded.read().server.clone()
-    }
-
-    fn build(&self, loaded: &Loaded) -> Option<Arc<ServerConfig>> {
+    fn build(
+        &self,
+        loaded: &Loaded,
+        verification: Option<Arc<Verification>>,
+    ) -> Option<Arc<ServerConfig>> {
         let builder = magpie_tls::server(&self.clock);
         let builder = match self.config.client_ca {
-            Some(_) => builder.with_client_cert_verifier(loaded.verifier.clone()?),
+            Some(_) => builder.with_client_cert_verifier(verification?),
             None => builder.with_no_client_auth(),
         };
         let resolver = SingleCertAndKey::from(Arc::clone(&loaded.certificate.as_ref()?.key));

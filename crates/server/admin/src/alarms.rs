@@ -31,6 +31,7 @@ mod time;
 mod zones;
 
 pub(crate) use ceiling::{of_lowered_offer, of_unfit_replicas};
+pub(crate) use certificates::of_client_cas;
 pub(crate) use counters::Counts;
 use counters::RISING;
 pub(crate) use healing::lacking;
@@ -79,7 +80,7 @@ pub struct Alarm {
     /// A stable identifier of the condition, such as `node_down`. Later releases add kinds.
     #[cfg_attr(test, schemars(with = "String"))]
     pub(crate) kind: Kind,
-    /// The other node of `link_relayed` and `link_broken`, the setting of `limit_nearly_reached`, the largest part of `memory_low`, what the replicas of `replicas_unplaced` lack, the suggested cover of `routes_large`, or the listener of an alarm about its own certificate or its revocation list; otherwise null.
+    /// The other node of `link_relayed` and `link_broken`, the setting of `limit_nearly_reached`, the largest part of `memory_low`, what the replicas of `replicas_unplaced` lack, the suggested cover of `routes_large`, or the listener of an alarm about its own certificate, its client CAs or its revocation list; otherwise null.
     pub(crate) subject: Option<String>,
 }
 

@@ -34,6 +34,7 @@ impl Caller {
             remote: Some(self.remote),
             listener: None,
             topic: Some(path),
+            certificate: None,
         });
     }
 }

@@ -6,7 +6,7 @@ use magpie_cluster::{QueryError, QueryHandler};
 
 use crate::api::acl::preview::PreviewQuery;
 use crate::api::acl::preview::offline::OfflinePreviewQuery;
-use crate::api::alarms::{AlarmsQuery, SettingsQuery};
+use crate::api::alarms::{AlarmsQuery, ClientCasQuery, SettingsQuery};
 use crate::api::clients::{ClientsQuery, OneClientQuery};
 use crate::api::devices::UserSessionsQuery;
 use crate::api::disconnects::DisconnectsQuery;
@@ -71,6 +71,7 @@ async fn answer(state: &State, kind: &str, query: &[u8]) -> Result<Vec<u8>, Quer
         ReloadCommand::KIND => run::<ReloadCommand>(state, query).await,
         RebalanceCommand::KIND => run::<RebalanceCommand>(state, query).await,
         ResourcesQuery::KIND => run::<ResourcesQuery>(state, query).await,
+        ClientCasQuery::KIND => run::<ClientCasQuery>(state, query).await,
         SettingsQuery::KIND => run::<SettingsQuery>(state, query).await,
         StatusQuery::KIND => run::<StatusQuery>(state, query).await,
         SubscriptionCountsQuery::KIND => run::<SubscriptionCountsQuery>(state, query).await,

@@ -11,7 +11,8 @@ use magpie_access::Policy;
 use magpie_auth::{AnonymousAccess, Authenticator, Kinds};
 use magpie_cluster::Clock;
 use magpie_metrics::{Counter, Gauge};
-use magpie_transport::{Endpoint, Listening, Peer, TicketKeys, Tls, Transport};
+use magpie_session::Eviction;
+use magpie_transport::{Distrust, Endpoint, Listening, Peer, TicketKeys, Tls, Transport};
 
 /// A listener's settings, after those of the top level have been applied.
 pub(crate) struct ListenerPolicy {
@@ -107,13 +108,14 @@ impl Listeners {
             .map_or(self.in_process, |it| self.get(it).auth)
     }
 
-    /// Whether the current revocation lists of the peer's listener name one of its certificates.
-    pub(crate) fn is_revoked(&self, peer: &Peer) -> bool {
-        let (Some(number), Some(certificate)) = (peer.listener, &peer.certificate) else {
-            return false;
-        };
-        let tls = self.get(number).tls.as_ref();
-        tls.is_some_and(|it| it.has_revoked(&certificate.chain))
+    /// Why the current CAs and revocation lists of the peer's listener do not let it stay.
+    pub(crate) fn distrusts(&self, peer: &Peer) -> Option<Eviction> {
+        let chain = &peer.certificate.as_ref()?.chain;
+        let verifier = self.get(peer.listener?).tls.as_ref()?.verifier()?;
+        Some(match verifier.cas().distrusts(chain)? {
+            Distrust::Revoked => Eviction::CertificateRevoked,
+            Distrust::CaRemoved => Eviction::CaRemoved,
+        })
     }
 
     /// The anonymous access of the most open listener.

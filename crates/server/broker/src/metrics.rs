@@ -259,7 +259,9 @@ pub(crate) fn cause_name(cause: CloseCause) -> &'static str {
         CloseCause::Evicted(Eviction::QuotaExceeded) => "mailbox_full",
         CloseCause::Evicted(Eviction::Banned) => "banned",
         CloseCause::Evicted(Eviction::NotAuthorized) => "not_authorized",
-        CloseCause::Evicted(Eviction::CertificateRevoked) => "certificate_revoked",
+        CloseCause::Evicted(Eviction::CertificateRevoked | Eviction::CaRemoved) => {
+            "certificate_revoked"
+        }
         CloseCause::Evicted(Eviction::TokenRevoked) => "token_revoked",
         CloseCause::Evicted(Eviction::RateTooHigh) => "rate_too_high",
         CloseCause::Evicted(Eviction::MemoryShort) => "memory",

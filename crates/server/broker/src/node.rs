@@ -492,6 +492,17 @@ impl Node {
         self.0.shared.shares.stalled_members()
     }
 
+    /// The listeners with client CAs, each with a digest of its CAs and of what its lists revoke.
+    pub fn client_ca_digests(&self) -> impl Iterator<Item = (String, u32)> {
+        let listeners = self.0.shared.access.listeners.iter();
+        listeners.filter_map(|it| {
+            Some((
+                it.endpoint.name.clone(),
+                it.tls.as_ref()?.verifier()?.digest(),
+            ))
+        })
+    }
+
     /// Some of the client ids whose connections to this node keep being taken over.
     #[must_use]
     pub fn conflicting_clients(&self) -> Vec<ClientId> {

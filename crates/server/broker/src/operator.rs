@@ -5,6 +5,7 @@
 
 pub(crate) mod acl_preview;
 pub(crate) mod census;
+mod client_cas;
 pub(crate) mod clients;
 pub(crate) mod filters;
 pub(crate) mod gauges;

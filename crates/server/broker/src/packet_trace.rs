@@ -500,6 +500,7 @@ const fn evicted(eviction: Eviction) -> &'static str {
         Eviction::RateTooHigh => "the client exceeded its rate limit",
         Eviction::NotAuthorized => "the client is no longer authorized",
         Eviction::CertificateRevoked => "the client certificate is revoked",
+        Eviction::CaRemoved => "the CA of the client certificate is no longer trusted",
         Eviction::TokenRevoked => "the token is revoked",
     }
 }

@@ -26,8 +26,17 @@ impl Ca {
         Self(CertifiedIssuer::signed_by(params(name, serial), key, &self.0).unwrap())
     }
 
-    fn id(&self, serial: u64) -> CertificateId {
-        CertificateId::of(self.intermediate("device", serial).0.der()).unwrap()[0]
+    /// The chain of a device that presents only its own certificate.
+    fn id(&self, serial: u64) -> Chain {
+        self.verified(serial, &trusting(&[self]), &[]).unwrap()
+    }
+
+    fn verified(&self, serial: u64, cas: &ClientCas, presented: &[&Self]) -> Option<Chain> {
+        let mut params = params("device", serial);
+        params.is_ca = IsCa::NoCa;
+        let device = params.signed_by(&KeyPair::generate().unwrap(), &self.0);
+        let presented = Vec::from_iter(presented.iter().map(|it| it.0.der().clone()));
+        cas.verify(device.unwrap().der(), &presented, UnixTime::now())
     }
 
     fn list(&self, serials: &[u64], until_year: i32) -> rcgen::CertificateRevocationList {
@@ -147,11 +156,65 @@ fn a_list_that_is_cut_off_or_in_another_encoding_is_not_skipped() {
 }
 
 #[test]
-fn the_list_of_another_ca_with_the_same_name_is_refused() {
-    let (ca, namesake) = (Ca::root("one"), Ca::root("one"));
-    let error = load(&[&ca], namesake.pem(&[1])).unwrap_err().to_string();
+fn a_list_revokes_only_what_its_signer_has_issued() {
+    let (old, renewed) = (Ca::root("one"), Ca::root("one"));
+    for trusted in [&[&old, &renewed][..], &[&renewed]] {
+        let loaded = load(trusted, old.pem(&[1])).unwrap();
+        assert!(loaded.is_revoked(&old.id(1)));
+        assert!(renewed.verified(1, &loaded, &[]).is_some());
+    }
+    // Neither is in the file, so their keys become known only in a handshake.
+    let [first, second] = [7, 8].map(|serial| old.intermediate("middle", serial));
+    let loaded = load(&[&old], first.pem(&[1])).unwrap();
+    assert!(first.verified(1, &loaded, &[&first]).is_none());
+    assert!(second.verified(1, &loaded, &[&first, &second]).is_some());
+}
+
+#[test]
+fn a_list_with_a_damaged_signature_is_refused() {
+    let ca = Ca::root("one");
+    let mut der = ca.list(&[1], 2030).der().to_vec();
+    *der.last_mut().unwrap() ^= 1;
+    let error = load(&[&ca], der).unwrap_err().to_string();
     assert!(error.contains("signature does not match"), "{error}");
-    load(&[&ca, &namesake], namesake.pem(&[1])).unwrap();
+}
+
+#[test]
+fn a_stored_chain_is_judged_by_a_node_that_has_not_seen_its_ca() {
+    let root = Ca::root("root");
+    let middle = root.intermediate("middle", 7);
+    let chain = middle.verified(1, &trusting(&[&root]), &[&middle]).unwrap();
+    let stored = Chain::decode(&chain.encode());
+    for (lists, expected) in [
+        (middle.pem(&[1]), true),
+        (root.pem(&[7]), true),
+        (middle.pem(&[7]) + &root.pem(&[1]), false),
+    ] {
+        assert_eq!(load(&[&root], lists).unwrap().is_revoked(&stored), expected);
+    }
+}
+
+#[test]
+fn a_connection_needs_one_trusted_ca_in_its_chain() {
+    let root = Ca::root("root");
+    let middle = root.intermediate("middle", 7);
+    let chain = middle.verified(1, &trusting(&[&root]), &[&middle]).unwrap();
+    assert_eq!(trusting(&[&middle]).distrusts(&chain), None);
+    let renewed = trusting(&[&Ca::root("root")]);
+    assert_eq!(renewed.distrusts(&chain), Some(Distrust::CaRemoved));
+    assert!(!renewed.is_revoked(&chain));
+}
+
+#[test]
+fn the_digest_follows_the_cas_and_the_entries_but_no_date_or_order() {
+    let (one, two) = (Ca::root("one"), Ca::root("two"));
+    let digest = |cas: &[&Ca], lists: String| load(cas, lists).unwrap().digest();
+    let usual = digest(&[&one, &two], one.pem(&[1, 2]));
+    let reissued = one.list(&[2, 1], 2040).pem().unwrap();
+    assert_eq!(digest(&[&two, &one], reissued + &two.pem(&[])), usual);
+    assert_ne!(digest(&[&one], one.pem(&[1, 2])), usual);
+    assert_ne!(digest(&[&one, &two], one.pem(&[1])), usual);
+    assert_ne!(digest(&[&one, &two], two.pem(&[1, 2])), usual);
 }
 
 #[test]
@@ -171,9 +234,13 @@ fn a_revoked_ca_is_no_longer_trusted() {
         (&lower, true),
         (&successor, false),
     ] {
-        let ids = CertificateId::of(ca.intermediate("device", 99).0.der()).unwrap();
-        assert_eq!(ids.iter().any(|it| loaded.is_revoked(it)), expected);
+        assert_eq!(loaded.is_revoked(&ca.id(99)), expected);
     }
+    let without_root = load(&[&middle, &successor], root.pem(&[7])).unwrap();
+    assert_eq!(
+        without_root.roots().roots,
+        trusting(&[&successor]).roots().roots
+    );
 }
 
 #[test]

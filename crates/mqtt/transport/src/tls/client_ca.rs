@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use magpie_config::Problem;
-use magpie_tls::{CertificateId, ClientCas, provider};
+use magpie_tls::{CertificateNames, ClientCas, provider};
+use parking_lot::Mutex;
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
 use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
@@ -29,11 +30,19 @@ pub struct ClientCaFiles {
     pub presence: ClientCertificate,
 }
 
-/// The verifier of rustls, followed by a lookup in the revocation lists.
+/// The CAs and the revocation lists of a listener.
 #[derive(Debug)]
 pub struct ClientVerifier {
     chains: Arc<dyn ClientCertVerifier>,
     cas: ClientCas,
+    digest: u32,
+}
+
+/// Verifies the client of one handshake, and keeps what its certificate says, also if it is refused.
+#[derive(Debug)]
+pub(crate) struct Verification {
+    verifier: Arc<ClientVerifier>,
+    presented: Mutex<Option<CertificateNames>>,
 }
 
 impl ClientCaFiles {
@@ -59,7 +68,12 @@ impl ClientCaFiles {
             let what = format!("{} cannot be used: {error}", self.ca.display());
             self.problem("tls_client_ca", what)
         })?;
-        Ok(ClientVerifier { chains, cas })
+        let digest = cas.digest();
+        Ok(ClientVerifier {
+            chains,
+            cas,
+            digest,
+        })
     }
 
     /// A problem with the setting `name` of this section.
@@ -74,35 +88,56 @@ impl ClientVerifier {
     pub const fn cas(&self) -> &ClientCas {
         &self.cas
     }
+
+    /// See [`ClientCas::digest`].
+    #[must_use]
+    pub const fn digest(&self) -> u32 {
+        self.digest
+    }
 }
 
-impl ClientCertVerifier for ClientVerifier {
+impl Verification {
+    pub(super) fn new(verifier: Arc<ClientVerifier>) -> Self {
+        Self {
+            verifier,
+            presented: Mutex::default(),
+        }
+    }
+
+    /// It is proven to be the client's only once the handshake is complete.
+    pub(crate) fn take_presented(&self) -> Option<CertificateNames> {
+        self.presented.lock().take()
+    }
+}
+
+impl ClientCertVerifier for Verification {
     fn verify_client_cert(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self
-            .chains
-            .verify_client_cert(end_entity, intermediates, now)?;
-        if self.cas.has_lists() {
-            for certificate in std::iter::once(end_entity).chain(intermediates) {
-                let ids = CertificateId::of(certificate).ok_or(CertificateError::BadEncoding)?;
-                if ids.iter().any(|id| self.cas.is_revoked(id)) {
-                    return Err(CertificateError::Revoked.into());
-                }
-            }
+        let ClientVerifier { chains, cas, .. } = &*self.verifier;
+        let chain = cas.verify(end_entity, intermediates, now);
+        let is_valid = chain.is_some();
+        *self.presented.lock() = Some(CertificateNames {
+            chain: chain.unwrap_or_default(),
+            ..magpie_tls::names(end_entity)
+        });
+        if is_valid {
+            return Ok(ClientCertVerified::assertion());
         }
-        Ok(verified)
+        // rustls names the cause for the client's alert. If it finds none, every path is revoked.
+        chains.verify_client_cert(end_entity, intermediates, now)?;
+        Err(CertificateError::Revoked.into())
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        self.chains.client_auth_mandatory()
+        self.verifier.chains.client_auth_mandatory()
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.chains.root_hint_subjects()
+        self.verifier.chains.root_hint_subjects()
     }
 
     fn verify_tls12_signature(
@@ -111,7 +146,8 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains
+        self.verifier
+            .chains
             .verify_tls12_signature(message, certificate, signature)
             .map_err(|error| blame_key(error, certificate))
     }
@@ -122,12 +158,13 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains
+        self.verifier
+            .chains
             .verify_tls13_signature(message, certificate, signature)
             .map_err(|error| blame_key(error, certificate))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chains.supported_verify_schemes()
+        self.verifier.chains.supported_verify_schemes()
     }
 }

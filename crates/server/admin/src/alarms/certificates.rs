@@ -1,9 +1,15 @@
-//! The alarms for certificates that expire, and for revocation lists that are outdated.
+//! The alarms for certificates that expire, for revocation lists that are outdated, and for nodes that trust different clients.
 
+use std::collections::BTreeMap;
+
+use super::nodes::list;
+use super::settings::outliers;
 use super::{Alarm, DAY_S, Kind, Severity};
 
 /// A certificate raises a warning this many days before it expires.
 const CERTIFICATE_DAYS: u64 = 14;
+/// A CA of clients does so earlier, because every device needs a new certificate.
+const CLIENT_CA_DAYS: u64 = 90;
 
 /// A file whose content is valid until some time.
 #[derive(Debug, Clone)]
@@ -14,6 +20,8 @@ pub(super) enum Dated {
     ListenerCertificate(String),
     /// The revocation lists of the listener with this name.
     RevocationList(String),
+    /// The CAs of the clients of the listener with this name.
+    ClientCa(String),
 }
 
 impl Dated {
@@ -28,6 +36,8 @@ impl Dated {
             listener().map(Self::ListenerCertificate)
         } else if metric == magpie_metrics::LISTENER_CRL_NEXT_UPDATE_SECONDS.name() {
             listener().map(Self::RevocationList)
+        } else if metric == magpie_metrics::LISTENER_CLIENT_CA_EXPIRES_SECONDS.name() {
+            listener().map(Self::ClientCa)
         } else {
             None
         }
@@ -62,6 +72,19 @@ impl Dated {
                 let key = format!("listeners.{listener}.tls_cert");
                 expiry(&name, "clients", &key).map(|it| it.with_subject(listener))
             }
+            Self::ClientCa(listener) => {
+                let (severity, when) = match left_s.map(|it| it / DAY_S) {
+                    Some(CLIENT_CA_DAYS..) => return None,
+                    Some(days) if days < CERTIFICATE_DAYS => (Severity::Critical, format!("expires in {days} days")),
+                    Some(days) => (Severity::Warning, format!("expires in {days} days")),
+                    None => (Severity::Critical, "has expired".to_owned()),
+                };
+                let what = format!(
+                    "A CA of the clients of the listener {listener} {when}. It is in tls_client_ca, or its clients present it: \
+                     renew it as docs/guides/device-certificates.md describes, or remove it if no device needs it"
+                );
+                Some(Alarm::about_node(node, Kind::ClientCaExpires, severity, what).with_subject(listener))
+            }
             Self::RevocationList(listener) => left_s.is_none().then(|| {
                 let what = format!(
                     "A revocation list of the listener {listener} is outdated, so certificates that were revoked since are still accepted: \
@@ -72,6 +95,19 @@ impl Dated {
             }),
         }
     }
+}
+
+/// One alarm for each listener and group of nodes whose digest of CAs and revocation lists differs from that of most nodes.
+pub(crate) fn of_client_cas(nodes: &[(String, BTreeMap<String, String>)]) -> Vec<Alarm> {
+    outliers(nodes, |listener, (_, odd), (_, most)| {
+        let text = format!(
+            "The listener {listener} trusts other CAs or revokes other certificates on {} than on {}, so it depends on the node whether a device is admitted: \
+             give all nodes the same files of tls_client_ca and tls_client_crl",
+            list(odd),
+            list(most)
+        );
+        Alarm::about_cluster(Kind::ClientCasDiffer, Severity::Warning, text).with_subject(listener)
+    })
 }
 
 #[cfg(test)]
@@ -88,6 +124,8 @@ magpie_listener_certificate_expires_seconds{listener="valid"} 9000000
 magpie_listener_crl_next_update_seconds{listener="outdated"} 99
 magpie_listener_crl_next_update_seconds{listener="current"} 101
 magpie_listener_crl_next_update_seconds{listener="undated"} 0
+magpie_listener_client_ca_expires_seconds{listener="in-89-days"} 7776000
+magpie_listener_client_ca_expires_seconds{listener="in-90-days"} 7776100
 "#;
         let dated = Counts::of(metrics, &[]).dated.into_iter();
         let alarms = dated.filter_map(|(file, ends_s)| file.alarm("node1", ends_s, 100));
@@ -95,6 +133,7 @@ magpie_listener_crl_next_update_seconds{listener="undated"} 0
             (Kind::CertificateExpired, "expired"),
             (Kind::CertificateExpires, "soon"),
             (Kind::RevocationListOutdated, "outdated"),
+            (Kind::ClientCaExpires, "in-89-days"),
         ];
         assert_eq!(
             Vec::from_iter(alarms.map(|it| (it.kind, it.subject))),

@@ -15,6 +15,8 @@ pub(crate) enum Kind {
     AuthServiceUnreachable,
     CertificateExpired,
     CertificateExpires,
+    ClientCaExpires,
+    ClientCasDiffer,
     ClientIdConflict,
     ClockHold,
     ConnectionsRefused,

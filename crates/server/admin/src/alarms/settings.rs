@@ -13,6 +13,26 @@ const VALUE_BYTES_MAX: usize = 200;
 
 /// One alarm for each setting and value that differs from that of most nodes. A setting that a release lacks is compared among the others.
 pub(crate) fn of_settings(nodes: &[(String, BTreeMap<String, String>)]) -> Vec<Alarm> {
+    outliers(nodes, |key, (value, odd), (usual, most)| {
+        let text = format!(
+            "The setting {key} is {} on {}, but {} on {}: give all nodes the same value, and restart those that change",
+            shortened(value),
+            list(odd),
+            shortened(usual),
+            list(most)
+        );
+        Alarm::about_cluster(Kind::SettingsDiffer, Severity::Critical, text)
+    })
+}
+
+/// A value, and the nodes that have it.
+type Group<'a> = (&'a String, Vec<&'a String>);
+
+/// Calls `alarm` with each key, a group whose value is not the most common one, and the largest group.
+pub(super) fn outliers(
+    nodes: &[(String, BTreeMap<String, String>)],
+    alarm: impl Fn(&str, &Group<'_>, &Group<'_>) -> Alarm,
+) -> Vec<Alarm> {
     let mut settings = BTreeMap::<_, BTreeMap<_, Vec<_>>>::new();
     for (node, values) in nodes {
         for (key, value) in values {
@@ -29,18 +49,7 @@ pub(crate) fn of_settings(nodes: &[(String, BTreeMap<String, String>)]) -> Vec<A
         let mut values = Vec::from_iter(values);
         values.iter_mut().for_each(|it| it.1.sort_unstable());
         values.sort_by_key(|it| Reverse(it.1.len()));
-        let (usual, most) = &values[0];
-        for (value, nodes) in &values[1..] {
-            let text = format!(
-                "The setting {key} is {} on {}, but {} on {}: give all nodes the same value, and restart those that change",
-                shortened(value),
-                list(nodes),
-                shortened(usual),
-                list(most)
-            );
-            let alarm = Alarm::about_cluster(Kind::SettingsDiffer, Severity::Critical, text);
-            alarms.push(alarm);
-        }
+        alarms.extend(values[1..].iter().map(|odd| alarm(key, odd, &values[0])));
     }
     alarms
 }

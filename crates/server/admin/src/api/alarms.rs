@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::alarms::{Alarm, Severity};
 use crate::alarms::{
-    Counts, Kind, of_access_limits, of_api_key, of_conflicts, of_files, of_history,
+    Counts, Kind, of_access_limits, of_api_key, of_client_cas, of_conflicts, of_files, of_history,
     of_lowered_offer, of_memory, of_node, of_resenders, of_routes, of_settings, of_sinks,
     of_slow_node, of_stalled_members, of_time, of_unfit_replicas,
 };
@@ -123,15 +123,32 @@ impl PeerQuery for SettingsQuery {
     }
 }
 
+/// Requests the digest of the client CAs and revocation lists of each of one node's listeners.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ClientCasQuery {}
+
+impl PeerQuery for ClientCasQuery {
+    const KIND: &'static str = "client_cas";
+    const IS_ABOUT_NODE: bool = true;
+    type Answer = BTreeMap<String, String>;
+
+    async fn answer(self, state: &state::State) -> Result<Self::Answer, ApiError> {
+        let digests = state.node()?.client_ca_digests();
+        Ok(digests.map(|(name, it)| (name, it.to_string())).collect())
+    }
+}
+
 async fn show(State(state): State<SharedState>) -> Result<Json<AlarmList>, ApiError> {
     // A node that waits for a cluster, or for the floor, reports only its own alarms.
     let (mut alarms, missing) = match state.node() {
         Err(_) => (AlarmsQuery {}.answer(&state).await?, Vec::new()),
         Ok(_) => {
             let cluster = state.cluster()?;
-            let (mut gathered, mut settings) = tokio::join!(
+            let (mut gathered, mut settings, client_cas) = tokio::join!(
                 peer_query::all(cluster, &AlarmsQuery {}),
-                peer_query::all(cluster, &SettingsQuery {})
+                peer_query::all(cluster, &SettingsQuery {}),
+                peer_query::all(cluster, &ClientCasQuery {})
             );
             let mut alarms = Vec::new();
             let stored = cluster.settings.view().stored;
@@ -144,6 +161,7 @@ async fn show(State(state): State<SharedState>) -> Result<Json<AlarmList>, ApiEr
                 }
             }
             alarms.extend(of_settings(&settings.answers));
+            alarms.extend(of_client_cas(&client_cas.answers));
             for member in cluster.status().members {
                 // The query leaves out the members that are down.
                 if member.this && member.state == "down" {

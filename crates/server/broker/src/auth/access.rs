@@ -120,6 +120,8 @@ impl Access {
         if self.traces.is_on() {
             self.traces.refused(client, user, peer.remote, why, topic);
         }
+        let certificate = peer.certificate.as_ref();
+        let certificate = certificate.filter(|_| matches!(what, What::Connect | What::Stay));
         self.audit.refused(&Refusal {
             what,
             why,
@@ -128,6 +130,7 @@ impl Access {
             remote: Some(peer.remote),
             listener: self.listeners.name_of(peer),
             topic,
+            certificate: certificate.and_then(|it| it.describe()).as_deref(),
         });
     }
 
@@ -146,7 +149,7 @@ impl Access {
     }
 
     /// The reason to disconnect an authenticated client under `policy`: it is banned, its
-    /// certificate or token is revoked, or its user was deleted or changed.
+    /// certificate or token is no longer valid, or its user was deleted or changed.
     pub(crate) fn eviction_reason(
         &self,
         policy: &Policy,
@@ -157,8 +160,8 @@ impl Access {
         let username = subject.username.as_deref();
         if self.is_banned(policy, &subject.client_id, username, peer) {
             Some(Eviction::Banned)
-        } else if self.listeners.is_revoked(peer) {
-            Some(Eviction::CertificateRevoked)
+        } else if let Some(why) = self.listeners.distrusts(peer) {
+            Some(why)
         } else if identity.is_revoked(policy, self.ban_time_ms()) {
             Some(Eviction::TokenRevoked)
         } else if !identity.holds(policy) {
@@ -174,6 +177,7 @@ pub(crate) const fn audit_reason(why: Eviction) -> &'static str {
     match why {
         Eviction::Banned => "banned",
         Eviction::CertificateRevoked => "the client certificate is revoked",
+        Eviction::CaRemoved => "the CA of the client certificate is no longer trusted",
         Eviction::TokenRevoked => "the token is revoked",
         _ => "the user was deleted or changed",
     }

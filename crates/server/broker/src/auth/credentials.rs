@@ -7,7 +7,7 @@ use magpie_auth::{Refusal, Request};
 use magpie_cluster::Cluster;
 use magpie_codec::{ProtocolVersion, ReasonCode};
 use magpie_session::Credentials;
-use magpie_state::{CertificateIds, Version};
+use magpie_state::{CertificateChain, Version};
 use magpie_transport::Peer;
 
 use crate::auth::access::Access;
@@ -45,10 +45,10 @@ pub(crate) fn client_key(peer: &Peer) -> Option<KeyHash> {
 }
 
 /// The client's certificates for a scheduled message, if the data format can store them.
-pub(crate) fn stored_certificates(peer: &Peer, cluster: &Cluster) -> CertificateIds {
-    let presented = peer.certificate.iter();
+pub(crate) fn stored_certificates(peer: &Peer, cluster: &Cluster) -> CertificateChain {
+    let presented = peer.certificate.as_ref();
     let storable = presented.filter(|_| cluster.allows(Version::SCHEDULED_CERTIFICATES));
-    storable.flat_map(|it| &it.chain).map(|it| it.0).collect()
+    storable.map(|it| it.chain.encode()).unwrap_or_default()
 }
 
 /// Like [`reason`], but says why a certificate has not authenticated a client that needed one.

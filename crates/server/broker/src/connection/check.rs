@@ -125,6 +125,7 @@ impl Publishing<'_> {
                 | Eviction::Banned
                 | Eviction::NotAuthorized
                 | Eviction::CertificateRevoked
+                | Eviction::CaRemoved
                 | Eviction::TokenRevoked,
             ) = self.handle.mailbox.eviction()
             {

@@ -114,6 +114,7 @@ impl Notices<'_> {
             remote: Some(self.handle.peer.remote),
             listener: self.access.listeners.name_of(&self.handle.peer),
             topic: detail,
+            certificate: None,
         });
     }
 }
@@ -168,6 +169,9 @@ const fn explain(cause: CloseCause) -> Option<(&'static str, ReasonCode)> {
                     "client disconnected: its token expired, or its permissions changed"
                 }
                 Eviction::CertificateRevoked => "client disconnected: its certificate is revoked",
+                Eviction::CaRemoved => {
+                    "client disconnected: the CA of its certificate is no longer trusted"
+                }
                 Eviction::TokenRevoked => "client disconnected: its token is revoked",
                 Eviction::Kicked | Eviction::Banned => "client disconnected by an operator",
                 Eviction::Busy | Eviction::ShuttingDown => {

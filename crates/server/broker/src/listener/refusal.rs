@@ -120,7 +120,9 @@ impl Gate {
                 let why = "connection refused: proxy_protocol is set, but the PROXY header is missing or invalid";
                 self.log(kind, remote, why, None);
             }
-            OpeningError::Tls(error) => self.tls_failed(kind, remote, error),
+            OpeningError::Tls(error, presented) => {
+                self.tls_failed(kind, remote, error, presented.clone());
+            }
             OpeningError::Upgrade(refusal, detail) => {
                 self.metrics.refused_upgrade.increment(1);
                 self.log(kind, remote, refusal.reason(), detail.as_deref());
@@ -129,13 +131,20 @@ impl Gate {
         }
     }
 
-    fn tls_failed(&self, kind: Kind, remote: SocketAddr, error: &io::Error) {
+    fn tls_failed(
+        &self,
+        kind: Kind,
+        remote: SocketAddr,
+        error: &io::Error,
+        certificate: Option<Arc<CertificateNames>>,
+    ) {
         self.metrics.refused_tls.increment(1);
         let refused = magpie_transport::why_certificate_refused(error);
         if let Some(why) = refused {
             let peer = Peer {
                 transport: kind.transport,
                 listener: Some(kind.listener),
+                certificate,
                 ..Peer::tcp(remote)
             };
             self.access
@@ -182,6 +191,7 @@ impl Gate {
             remote: Some(remote),
             listener: Some(&self.access.listeners.get(kind.listener).endpoint.name),
             topic: detail,
+            certificate: None,
         });
     }
 }

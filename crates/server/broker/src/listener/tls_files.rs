@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use magpie_audit::What;
 use magpie_config::Problem;
-use magpie_session::Eviction;
-use magpie_state::CertificateIds;
-use magpie_transport::{CertificateFiles, CertificateId, ClientCaFiles, Tls};
+use magpie_state::CertificateChain;
+use magpie_transport::{CertificateFiles, Chain, ClientCaFiles, Tls};
 use parking_lot::Mutex;
 use tracing::{error, info, warn};
 
@@ -73,19 +72,20 @@ impl TlsFiles {
         metrics.tls_reloads.increment(1);
         let key = files.settings().into_iter().next().map(|(key, _)| key);
         info!(key, "{success}");
-        if matches!(files, ListenerFiles::ClientCa(it) if it.crl.is_some()) {
-            self.close_revoked();
+        if matches!(files, ListenerFiles::ClientCa(_)) {
+            self.close_distrusted();
         }
         Ok(warnings)
     }
 
     /// Says for each client whether the lists of any listener revoke one of its certificates. It
     /// may block, because a node can lead a partition before it listens and has read the lists.
-    pub(super) fn are_revoked(&self, clients: &[CertificateIds]) -> Result<Vec<bool>, Problem> {
+    pub(super) fn are_revoked(&self, clients: &[CertificateChain]) -> Result<Vec<bool>, Problem> {
         self.load_missing()?;
-        let is_revoked = |ids: &CertificateIds| {
-            let ids = Vec::from_iter(ids.iter().copied().map(CertificateId));
-            self.with_tls().any(|(_, tls)| tls.has_revoked(&ids))
+        let verifiers = Vec::from_iter(self.with_tls().filter_map(|(_, tls)| tls.verifier()));
+        let is_revoked = |chain: &CertificateChain| {
+            let chain = Chain::decode(chain);
+            verifiers.iter().any(|it| it.cas().is_revoked(&chain))
         };
         Ok(clients.iter().map(is_revoked).collect())
     }
@@ -130,7 +130,10 @@ impl TlsFiles {
                 continue;
             }
             tls.set_verifier(Arc::clone(&verifier));
-            if cas.has_lists() {
+            magpie_metrics::LISTENER_CLIENT_CA_DIGEST
+                .with(name.clone())
+                .set(verifier.digest());
+            if files.crl.is_some() {
                 magpie_metrics::LISTENER_CRL_NEXT_UPDATE_SECONDS
                     .with(name)
                     .set(update_s);
@@ -143,12 +146,12 @@ impl TlsFiles {
             .collect())
     }
 
-    /// A connection that this pass misses checks the lists itself, after it has entered the registry.
-    fn close_revoked(&self) {
+    /// A connection that this pass misses checks its chain itself, after it has entered the registry.
+    fn close_distrusted(&self) {
         let access = &self.shared.access;
         self.shared.clients.registry.visit(|handle, wakes| {
-            if access.listeners.is_revoked(&handle.peer) && !handle.mailbox.is_evicted() {
-                let why = Eviction::CertificateRevoked;
+            let distrusted = access.listeners.distrusts(&handle.peer);
+            if let Some(why) = distrusted.filter(|_| !handle.mailbox.is_evicted()) {
                 access.refused(What::Stay, audit_reason(why), handle, None);
                 handle.mailbox.evict_among(wakes, why);
             }

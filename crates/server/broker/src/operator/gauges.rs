@@ -10,6 +10,7 @@ use magpie_inbox::{QueueLock, Weight};
 use magpie_session::Eviction;
 use tokio_util::sync::CancellationToken;
 
+use super::client_cas::ClientCaMetrics;
 use crate::auth::access::Access;
 use crate::config::{Config, CurrentConfig};
 use crate::delivery::clients::Clients;
@@ -66,9 +67,11 @@ pub(crate) async fn run(
 ) {
     let mut ticks = tokio::time::interval(EVERY);
     let mut visits_allowed = 0;
+    let mut client_cas = ClientCaMetrics::default();
     while stop.run_until_cancelled(ticks.tick()).await.is_some() {
         let totals = Totals::of(&slots, &clients);
         access.traces.tidy();
+        client_cas.update(&access.listeners);
         clients.subscribers.samplers.remove_expired(Instant::now());
         let passwords = access.authenticator.password_cache().count();
         magpie_metrics::AUTH_PASSWORD_CACHE_ENTRIES.set(passwords as f64);

@@ -3,7 +3,7 @@
 use magpie_access::KeyHash;
 use magpie_cluster::Cluster;
 use magpie_codec::TopicName;
-use magpie_state::{CertificateIds, Condition, Permit, Publish, ScheduleLimits, ScheduleRecord};
+use magpie_state::{CertificateChain, Condition, Permit, Publish, ScheduleLimits, ScheduleRecord};
 
 use super::Purpose;
 use super::refusal::{Cause, Refusal};
@@ -16,7 +16,7 @@ pub(crate) struct Delay {
     pub(crate) seconds: u32,
     permit: Permit,
     client_key: Option<KeyHash>,
-    certificates: CertificateIds,
+    certificates: CertificateChain,
     limits: ScheduleLimits,
 }
 
@@ -55,7 +55,7 @@ impl Purpose {
         seconds: u32,
         permit: Permit,
         client_key: Option<KeyHash>,
-        certificates: CertificateIds,
+        certificates: CertificateChain,
     ) -> Self {
         Self::Scheduled(Box::new(Delay {
             seconds,

@@ -54,5 +54,6 @@ pub(super) async fn report(
         remote: Some(handle.peer.remote),
         listener: access.listeners.name_of(&handle.peer),
         topic: Some(&size),
+        certificate: None,
     });
 }
