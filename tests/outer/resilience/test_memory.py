@@ -207,3 +207,25 @@ def test_at_the_ceiling(cluster: Cluster, groups: list[Cgroup]) -> None:
     assert retained_count(last) == stored
     cgroups.check_within_limits(groups)
     print(f"{stored} pictures, and peaks of {[it.peak_bytes >> 20 for it in groups]} MiB")
+
+
+@pytest.mark.long
+def test_a_limit_that_the_container_cannot_see_applies_without_the_kernels_caches(magpie: Path, tmp_path: Path) -> None:
+    with cgroups.cgroup("task", LIMIT) as task:
+        if not task.is_version_1:
+            pytest.skip("only cgroups of version 1 show the limits of hidden ancestors")
+        container = Cgroup(task.directory / "container", True, LIMIT)
+        container.directory.mkdir()
+        single = Cluster(magpie, 1, CALM, {"partitions": 1})
+        (node,) = single.nodes
+        # Each failed lookup leaves an entry of about 200 bytes in the kernel's cache.
+        lookups = f"python3 -c \"import os; [os.path.exists(f'{tmp_path}/{{it}}') for it in range(400_000)]\""
+        hide = f'{lookups} && mount --bind {container.directory} {cgroups.MOUNT}/memory && exec "$@"'
+        node.arguments = container.command(["unshare", "--mount", "--cgroup", "sh", "-c", hide, "sh", *node.arguments])
+        try:
+            with single:
+                assert int((container.directory / "memory.kmem.usage_in_bytes").read_text()) > 50 << 20
+                memory = node.status()["memory"]
+                assert (memory["limit_bytes"], memory["kernel_bytes"] < 25 << 20) == (LIMIT, True)
+        finally:
+            container.directory.rmdir()

@@ -21,7 +21,15 @@ pub(super) fn apply(config: &mut NodeConfig, nodes: u16) {
     let available = machine.into_iter().chain(cgroup).min();
     match (config.memory_max, available) {
         (MemoryMax::Auto, None) => warn!("cannot find the memory limit; set memory_max"),
-        (MemoryMax::Auto, Some(_)) => config.cluster.memory_max = auto(machine, cgroup, nodes),
+        (MemoryMax::Auto, Some(available)) => {
+            config.cluster.memory_max = auto(machine, cgroup, nodes);
+            if cgroup.is_none() && std::env::var_os("KUBERNETES_SERVICE_HOST").is_some() {
+                warn!(
+                    host = %ByteSize(available),
+                    "the container has no memory limit, so the node plans with all memory of its host; set resources.limits.memory, as docs/guides/kubernetes.md describes"
+                );
+            }
+        }
         (MemoryMax::Bytes(bytes), Some(available)) if bytes > available => {
             warn!(
                 memory_max = %ByteSize(bytes),
@@ -48,6 +56,9 @@ pub(super) fn start_budget(config: &mut NodeConfig, collector: Collector) -> Res
     let Some(limit_bytes) = config.cluster.memory_max else {
         return Ok(());
     };
+    // A throttled node is as good as dead, so backpressure begins below systemd's `MemoryHigh`. The
+    // offer for replicated state keeps following the limit, because a throttle kills nothing.
+    let limit_bytes = memory::cgroup_throttle_bytes().map_or(limit_bytes, |it| it.min(limit_bytes));
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let checks = (limit_bytes / BYTES_PER_PASSWORD_CHECK) as usize;
     config.broker.auth.password_threads = checks.clamp(1, cores);

@@ -15,6 +15,12 @@ pub const fn cgroup_limit_bytes() -> Option<u64> {
     None
 }
 
+/// There is none.
+#[must_use]
+pub const fn cgroup_throttle_bytes() -> Option<u64> {
+    None
+}
+
 /// Measures the resident memory of the process.
 #[derive(Debug)]
 pub struct Meter(());
