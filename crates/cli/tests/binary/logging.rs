@@ -21,22 +21,28 @@ fn blocked() -> (Node, Process, BufReader<File>) {
     let pipe = BufReader::new(File::open(node.path("log")).unwrap());
     let address = ("127.0.0.1", node.port);
     until("the node listens", || TcpStream::connect(address).is_ok());
-    // Each PUBACK with an unknown packet id causes a line with the client id: 12 MB in all.
+    // Each PUBACK with an unknown packet id causes a line with the client id.
     let connect = [
         &b"\x10\xf4\x07\0\x04MQTT\x04\x02\0\0\x03\xe8"[..],
         &[b'x'; 1000],
     ]
     .concat();
-    let (pubacks, ping) = (b"\x40\x02\0\x01".repeat(12_000), vec![0xc0, 0]);
+    let round = [b"\x40\x02\0\x01".repeat(200), vec![0xc0, 0]].concat();
     let mut client = TcpStream::connect(address).unwrap();
     client.set_read_timeout(Some(PATIENCE)).unwrap();
-    client
-        .write_all(&[connect, pubacks, ping].concat())
-        .unwrap();
-    let mut answers = [0; 6];
-    client.read_exact(&mut answers).unwrap();
-    assert_eq!(answers, [0x20, 2, 0, 0, 0xd0, 0]);
-    assert!(node.http.metric(LOST).unwrap() > 0);
+    let mut exchange = |request: &[u8], expected: &[u8]| {
+        client.write_all(request).unwrap();
+        let mut answer = vec![0; expected.len()];
+        client.read_exact(&mut answer).unwrap();
+        assert_eq!(answer, expected);
+    };
+    exchange(&connect, &[0x20, 2, 0, 0]);
+    // The lines are expensive in a debug build, so each small round has its own time limit.
+    let has_lost = (0..60).any(|_| {
+        exchange(&round, &[0xd0, 0]);
+        node.http.metric(LOST).unwrap() > 0
+    });
+    assert!(has_lost, "12 MB of lines fit into the queue");
     node.prints("pub -q 1 -t a -m hello");
     assert!(node.http.is_ready());
     (node, process, pipe)
