@@ -7,6 +7,7 @@ mod cache;
 pub(crate) mod cached_device;
 mod ceiling;
 pub(crate) mod changes;
+mod channels;
 mod chats;
 mod clean_start;
 mod clocks;

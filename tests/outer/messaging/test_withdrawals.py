@@ -71,17 +71,19 @@ def test_a_withdrawal_names_those_who_were_notified(backend: Backend) -> None:
     api, chat = backend.api, "chat/members/1"
     api.join((user, chat) for user in ("ben", "left", "muted"))
     api.call("PUT", marker_path("muted", chat), {"muted_until_ms": 1 << 50})
-    unlisted, friends, blocked = backend.publish_all([{"topic": chat, "sender": sender} for sender in ("ann", "ann", "mallory")])
+    posts = [{"sender": "ann"}, {"sender": "cy", "user_properties": {"magpie-quiet": "1"}}, {"sender": "ann"}, {"sender": "mallory"}]
+    unlisted, reaction, friends, blocked = backend.publish_all([{"topic": chat, **it} for it in posts])
     event = backend.wait_for("push", chat, blocked)
     assert (event["senders"], event["users"], "more_senders" in event) == ({"ann": friends, "mallory": blocked}, ["ben", "left"], False)
 
     api.call("PUT", marker_path("ben", chat), {"read": blocked})
     api.leave([("left", chat)])
+    api.publish(chat, deletes=reaction)
     api.publish(chat, deletes=unlisted)
     api.publish(chat, deletes=friends)
     api.call("DELETE", path("messages", chat, blocked))
     backend.wait_for("withdrawn", chat, blocked)
-    assert backend.events("withdrawn", chat) == [{"topic": chat, "id": it, "users": ["ben", "left"]} for it in (friends, blocked)]
+    assert backend.events("withdrawn", chat) == [{"topic": chat, "id": it, "users": ["ben", "left"]} for it in (unlisted, friends, blocked)]
     assert api.metric("magpie_push_withdrawals_total") >= 2
 
 
@@ -105,6 +107,37 @@ def test_an_event_previews_the_redaction_and_is_withdrawn_after_a_restart(backen
     api.publish(chat, deletes=original)
     api.call("POST", "/erasures/flush")
     assert backend.wait_for("withdrawn", chat, original) == {"topic": chat, "id": original, "clients": {"phone": "ben"}}
+
+
+@pytest.mark.long
+def test_the_deletes_in_a_large_group_hold_up_nothing_else(backend: Backend) -> None:
+    api, large, small = backend.api, "chat/members/large", "chat/members/small"
+    members = [f"member-{number:05}" for number in range(5000)]
+    api.join([*((user, large) for user in members), *(("ben", f"{small}{number}") for number in range(8))])
+    reactions = backend.publish_all([{"topic": large, "user_properties": {"magpie-quiet": "1"}}] * 5)
+    posts = backend.publish_all([{"topic": large}] * 30)
+    others = backend.publish_all([{"topic": f"{small}{number}"} for number in range(8)])
+    for topic, newest in [(large, posts[-1]), *((f"{small}{number}", it) for number, it in enumerate(others))]:
+        backend.wait_for("push", topic, newest)
+
+    def restart() -> None:
+        backend.node.kill()
+        backend.node.start()
+        backend.cluster.wait_ready()
+
+    def withdrawn() -> dict[str, set[str]]:
+        events = backend.events("withdrawn", large)
+        return {it: {user for event in events if event["id"] == it for user in event["users"]} for it in {event["id"] for event in events}}
+
+    restart()
+    backend.publish_all([{"topic": large, "deletes": it} for it in reactions + posts])
+    for number, it in enumerate(others):
+        api.publish(f"{small}{number}", deletes=it)
+        backend.wait_for("withdrawn", f"{small}{number}", it)
+    api.call("POST", "/erasures/flush")
+    assert posts[-1] not in withdrawn()
+    restart()
+    wait_until("all withdrawals", 3 * WITHIN_S, lambda: withdrawn() == dict.fromkeys(posts, set(members)), every=1)
 
 
 def test_an_erasure_takes_its_text_out_of_the_backlog_of_a_sink(backend: Backend) -> None:

@@ -104,6 +104,9 @@ pub(crate) enum Fault {
     /// Sends commands with receipts to meters, kills their nodes for the duration, and checks the receipts and the notices
     /// that they have caught up. It needs no limit on a session's queue, and occurs only once in a plan.
     Receipts,
+    /// Compares timelines with the pages of their topics, broadcasts a post, and closes a channel while a node is killed for the
+    /// duration. It needs [chats](super::Plan::has_chats), and occurs only once in a plan.
+    Channels,
     /// A client answers or clears the retained messages of a client on another node.
     RetainedAnswers,
     /// Erases a stored, retained QoS 0 message, and two members of which only one has written.

@@ -194,6 +194,7 @@ impl Plan {
         it.maybe_add_connection_events();
         it.maybe_add_erasures();
         it.maybe_add_receipts();
+        it.maybe_add_channels();
         it.maybe_add_sensors();
         it.maybe_add_logouts();
         it.maybe_let_time_pass();

@@ -8,13 +8,14 @@ use super::{At, MessageId, Record, Span};
 use crate::plan::{CHAT, USERS};
 
 impl Record {
-    /// The user whom a message mentions. Every third one of the chat does, if it can have
+    /// The user whom a message mentions. Every third original of the chat does, if it can have
     /// properties.
     pub(crate) fn mentioned(&self, id: MessageId) -> Option<usize> {
         let message = self.message(id);
         let is_v5 = |(device, _): (usize, usize)| self.plan.profile(device).is_v5;
         let can_mention = self.plan.has_chats()
             && message.topic == CHAT
+            && message.amendment.is_none()
             && (message.is_by_backend || message.publisher.is_some_and(is_v5));
         (can_mention && id.0 % 3 == 1).then_some(id.0 / 3 % USERS)
     }

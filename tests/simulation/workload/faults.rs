@@ -69,6 +69,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::Erasures
         | Fault::ConnectionEvents
         | Fault::Receipts
+        | Fault::Channels
         | Fault::OrderedQueue
         | Fault::Refusals
         | Fault::MembershipFiles(_)
@@ -256,6 +257,7 @@ pub(super) async fn apply(
         Fault::Erasures => Box::pin(super::erasures::observe(world)).await?,
         Fault::ConnectionEvents => Box::pin(connections::observe(world, time)).await?,
         Fault::Receipts => Box::pin(super::receipts::observe(world, time)).await?,
+        Fault::Channels => Box::pin(super::channels::observe(world, time)).await?,
         Fault::OrderedQueue => Box::pin(ordered_queue::observe(world)).await?,
         Fault::Refusals => Box::pin(refusals::observe(world)).await?,
         Fault::AddNode => {

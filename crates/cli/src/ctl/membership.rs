@@ -3,7 +3,8 @@
 use clap::{ArgGroup, Args, Subcommand};
 use magpie_admin::api::chats::{self, Chat};
 use magpie_admin::api::memberships::{
-    Condition, HistoryAccess, MEMBERSHIPS_MAX, MembersParams, Membership, MembershipReport, Options,
+    Condition, GroupParams, HistoryAccess, MEMBERSHIPS_MAX, MembersParams, Membership,
+    MembershipReport, Options,
 };
 use magpie_admin::api::page::Page;
 use magpie_admin_client::{Answer, NodeHttp};
@@ -73,6 +74,9 @@ enum Command {
     Chats {
         /// User name
         user: String,
+        /// Only the chats whose topics match this topic filter
+        #[arg(long)]
+        filter: Option<String>,
         /// The most chats to list
         #[arg(long, value_name = "N", default_value_t = 1000)]
         limit: usize,
@@ -86,6 +90,19 @@ enum Command {
         user: String,
         /// Topic filter of the group
         filter: String,
+    },
+    /// Count the members of a group
+    Count {
+        /// Topic filter of the group, exactly as in its memberships
+        filter: String,
+    },
+    /// Remove all members of a group; its history stays
+    Close {
+        /// Topic filter of the group, exactly as in its memberships
+        filter: String,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
     },
     /// List the groups of a user, or the members of a group
     #[command(group(ArgGroup::new("of").required(true)))]
@@ -121,7 +138,7 @@ impl MembershipArgs {
                 no_data,
                 condition,
             } => {
-                let options = Options {
+                let mut options = Options {
                     publish: (*publish || *no_publish).then_some(*publish),
                     qos: *qos,
                     history: serde_json::from_value(history.as_deref().into())?,
@@ -130,7 +147,7 @@ impl MembershipArgs {
                     condition: serde_json::from_value(condition.as_deref().into())?,
                 };
                 let group = escape(filter);
-                let outcomes = match options.condition {
+                let mut outcomes = match options.condition {
                     Some(Condition::Present) => [
                         format!("now has these options in {group}"),
                         format!(
@@ -142,6 +159,17 @@ impl MembershipArgs {
                         format!("was already a member of {group}"),
                     ],
                 };
+                if options.condition.is_none() {
+                    options.condition = Some(Condition::Absent);
+                    let added = node.add_membership(user, filter, &options).send()?;
+                    if added.parse()?.changed > 0 {
+                        return print(added, json, user, outcomes);
+                    }
+                    options.condition = None;
+                    outcomes[0] = format!(
+                        "was already a member of {group}, and now has only these options; --if present would have kept the others"
+                    );
+                }
                 let response = node.add_membership(user, filter, &options).send()?;
                 print(response, json, user, outcomes)
             }
@@ -165,11 +193,17 @@ impl MembershipArgs {
                 }
                 Ok(())
             }
-            Command::Chats { user, limit, after } => {
+            Command::Chats {
+                user,
+                filter,
+                limit,
+                after,
+            } => {
                 let request = |page: Page<MEMBERSHIPS_MAX>| {
                     let query = chats::Params {
                         limit: page.limit.map(|it| it as u32),
                         after: page.after,
+                        filter: filter.clone(),
                         ..chats::Params::default()
                     };
                     node.chats(user, &query)
@@ -184,6 +218,17 @@ impl MembershipArgs {
                     .map(|verb| format!("{verb} a member of {}", escape(filter)));
                 print(response, json, user, outcomes)
             }
+            Command::Count { filter } => {
+                let filter = filter.clone();
+                let response = node.count_members(&GroupParams { filter }).send()?;
+                if json {
+                    println!("{response}");
+                } else {
+                    println!("{}", response.parse()?.members);
+                }
+                Ok(())
+            }
+            Command::Close { filter, yes } => close(node, filter, *yes, json),
             Command::List {
                 user,
                 filter,
@@ -206,13 +251,37 @@ impl MembershipArgs {
     }
 }
 
+/// Repeats the request until all memberships have ended.
+fn close(node: &NodeHttp, filter: &str, yes: bool, json: bool) -> anyhow::Result<()> {
+    let (name, filter) = (escape(filter), filter.to_owned());
+    let group = GroupParams { filter };
+    let members = node.count_members(&group).send()?.parse()?.members;
+    if !yes && members > 0 {
+        super::question::accept_risk(&format!("this removes all {members} members of {name}"))?;
+    }
+    while !node.close_group(&group).send()?.parse()?.complete {}
+    if json {
+        println!(
+            "{}",
+            serde_json::json!({ "members": members, "complete": true })
+        );
+    } else {
+        println!("removed {members} members of {name}");
+    }
+    Ok(())
+}
+
 /// The end of the year 9999. Clients mute a chat for ever with a larger time.
 const LAST_MS: u64 = 253_402_300_799_000;
 
 fn chats_table(chats: &[Chat]) -> Table {
     let mut table = Table::new(&["CHAT", "UNREAD", "NEWEST", "SENDER", "READ", "MUTED UNTIL"]);
     for it in chats {
-        let unread = format!("{}{}", it.unread, if it.more { "+" } else { "" });
+        let unread = format!(
+            "{}{}",
+            it.unread,
+            if it.more || it.incomplete { "+" } else { "" }
+        );
         let newest = last_seen(it.newest.as_ref().map(|it| it.published_ms));
         let sender = it.newest.as_ref().and_then(|it| it.sender.as_deref());
         let muted = last_seen(it.marked.muted_until_ms.map(|it| it.min(LAST_MS)));

@@ -29,7 +29,8 @@ pub use history::completeness::HistoryRange;
 pub use history::fill::AwaitedPartition;
 pub use history::kinds::MessageKinds;
 pub use history::read::{
-    HISTORY_AWAITED, HISTORY_LIMIT_MAX, HISTORY_SELECTIONS_MAX, HistoryPage, HistorySelection,
+    HISTORY_AWAITED, HISTORY_LIMIT_MAX, HISTORY_SELECTIONS_MAX, HistoryOutline, HistoryPage,
+    HistorySelection,
 };
 pub use history::window::HistoryWindow;
 pub use history::{History, HistoryUsage};

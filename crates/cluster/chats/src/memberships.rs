@@ -11,6 +11,7 @@
 
 mod backfill;
 mod clearing;
+mod closing;
 mod confirm;
 mod erased_chats;
 mod marker_rounds;
@@ -106,11 +107,12 @@ impl TopicMemberships {
         }
     }
 
-    /// Starts the confirmation of changes and the backfill, once the cluster has formed.
+    /// Starts the confirmation of changes, the backfill and the closing of groups, once the cluster has formed.
     pub fn form(self: &Arc<Self>) {
         let Partitions { groups, stop, .. } = &self.partitions;
         groups.lead(stop, Arc::clone(self), Self::lead);
         groups.lead(stop, Arc::clone(self), Self::backfill);
+        groups.lead(stop, Arc::clone(self), Self::remove_closed);
     }
 
     /// Whether any user may have a topic membership. It becomes true on all nodes before the first one is added, and stays true.

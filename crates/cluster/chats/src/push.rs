@@ -10,7 +10,8 @@
 //!
 //! The cursor does not hold back the log. Rounds read the topic index, which keeps a trimmed message for as long as a session has not
 //! acknowledged it, or until the cursor passes it if a replay has yet to bring it. For `member_push_filters`, the recipients are the
-//! members of a chat, who need no session; their trimmed messages come from history.
+//! members of a chat, who need no session; their trimmed messages come from history. A topic of
+//! `broadcast_push_filters` is such a chat, but its event stands for all members, and names only the mentioned ones.
 //!
 //! An event previews the current version of its message (`preview.rs`). Between its rounds, the
 //! leader withdraws the events of deleted messages (`withdrawal.rs`).
@@ -44,6 +45,7 @@ use pace::Pace;
 use recipients::Place;
 use round::{Round, Summary};
 use sent::SentEvents;
+use withdrawal::Withdrawing;
 
 const GAUGES: [&Metric<Gauge, 1>; 1] = [&magpie_metrics::PUSH_LAG_SECONDS];
 
@@ -58,8 +60,17 @@ const PROGRESS_SLACK: Duration = Duration::from_secs(10);
 pub async fn run(partitions: Partitions, control: ControlGroup, access: Access, history: History) {
     let config = &partitions.config;
     let inputs = |it: &ClusterSettings| {
-        let filters = (it.push_filters.clone(), it.member_push_filters.clone());
-        (filters, it.push_interval, it.push_delay, it.is_provisional)
+        let filters = [
+            &it.push_filters,
+            &it.member_push_filters,
+            &it.broadcast_push_filters,
+        ];
+        (
+            filters.map(Vec::clone),
+            it.push_interval,
+            it.push_delay,
+            it.is_provisional,
+        )
     };
     let following = async {
         loop {
@@ -96,7 +107,12 @@ fn prepare(
                 .filter_map(|it| TopicFilter::try_from(it.as_str()).ok()),
         )
     };
-    let member_filters = parse(&settings.member_push_filters);
+    let broadcast_filters = parse(&settings.broadcast_push_filters);
+    let member_filters = [
+        parse(&settings.member_push_filters),
+        broadcast_filters.clone(),
+    ]
+    .concat();
     let filters = [parse(&settings.push_filters), member_filters.clone()].concat();
     if filters.is_empty() || settings.is_provisional {
         return None;
@@ -111,6 +127,7 @@ fn prepare(
         config: Arc::clone(&partitions.config),
         filters,
         member_filters,
+        broadcast_filters,
     }))
 }
 
@@ -121,9 +138,10 @@ struct Push {
     access: Access,
     history: History,
     config: Arc<Config>,
-    /// Those of both settings.
+    /// Each list includes the next.
     filters: Vec<TopicFilter>,
     member_filters: Vec<TopicFilter>,
+    broadcast_filters: Vec<TopicFilter>,
     /// Indexed by partition. A leader holds the lock for its whole term.
     paces: Vec<Mutex<Pace>>,
 }
@@ -158,6 +176,7 @@ async fn lead(push: Arc<Push>, partition: PartitionId, group: Partition) {
         unreadable_since: None,
         interrupted: None,
         sent: None,
+        withdrawing: Withdrawing::default(),
         lag: LeaderGauges::new(partition, &GAUGES),
     };
     let mut next_round = rounds(LOOK_EVERY);
@@ -189,6 +208,7 @@ struct Leader<'a> {
     interrupted: Option<Instant>,
     /// `None` until the withdrawals have begun.
     sent: Option<SentEvents>,
+    withdrawing: Withdrawing,
     lag: LeaderGauges,
 }
 
@@ -220,6 +240,9 @@ impl Leader<'_> {
             self.push.config.settings.get().chats,
             self.push.member_filters.clone(),
         );
+        round
+            .broadcast_filters
+            .clone_from(&self.push.broadcast_filters);
         // All rounds together get a sixteenth of the node's memory, as four kinds of buffers would.
         let config = &self.push.config;
         round.bytes_max = 4 * config.buffer_bytes(round::ROUND_BYTES_MAX / 4, config.partitions);

@@ -41,9 +41,9 @@ pub use erasure::pages::{RecordCursor, RecordPage};
 pub use erasure::requests::{ErasureBacklog, PendingErasures};
 pub use magpie_archive::{
     AwaitedPartition, BlockingMessage, ErasureFilter, HISTORY_AWAITED, HISTORY_LIMIT_MAX,
-    HISTORY_SELECTIONS_MAX, History, HistoryPage, HistoryRange, HistorySelection, HistoryUsage,
-    HistoryWindow, MessageKinds, NewSink, SinkError, SinkStatus, SinkUpdate, Sinks, archived_of,
-    entry_of, expiry_of,
+    HISTORY_SELECTIONS_MAX, History, HistoryOutline, HistoryPage, HistoryRange, HistorySelection,
+    HistoryUsage, HistoryWindow, MessageKinds, NewSink, SinkError, SinkStatus, SinkUpdate, Sinks,
+    archived_of, entry_of, expiry_of,
 };
 pub use magpie_chats::{Hurry, MembershipOutcome, TopicMemberships, WantedTexts};
 pub use magpie_control::{

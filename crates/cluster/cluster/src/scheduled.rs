@@ -21,7 +21,8 @@ use magpie_partitions::stream::Done;
 use magpie_partitions::{DueTime, Partitions};
 use magpie_state::partition::{PartitionState, Scheduled};
 use magpie_state::{
-    CertificateIds, Condition, PartitionId, Position, Publish, Record, ScheduleRecord, partition_of,
+    CertificateChain, Condition, PartitionId, Position, Publish, Record, ScheduleRecord,
+    partition_of,
 };
 use magpie_storage::Log;
 
@@ -42,7 +43,7 @@ const GAUGES: [&Metric<Gauge, 1>; 2] = [
 
 /// Says for each client whether one of its certificates is revoked, or `None` if it cannot yet.
 /// It may block.
-pub type CertificateCheck = Arc<dyn Fn(&[CertificateIds]) -> Option<Vec<bool>> + Send + Sync>;
+pub type CertificateCheck = Arc<dyn Fn(&[CertificateChain]) -> Option<Vec<bool>> + Send + Sync>;
 
 /// Lists, cancels and publishes scheduled messages. Cheap to clone.
 #[derive(Clone)]

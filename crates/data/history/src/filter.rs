@@ -122,6 +122,12 @@ impl<'a> Found<'a> {
         self.verdict().apply(self.unfiltered)
     }
 
+    /// The entry even if it is erased, to tell what kind of message that was. None of its content may be passed on.
+    #[must_use]
+    pub const fn despite_erasure(&self) -> &Entry<'a> {
+        self.unfiltered
+    }
+
     /// The erased sender, if the entry is a trace.
     #[must_use]
     pub fn traced_sender(&self) -> Option<&'a [u8]> {

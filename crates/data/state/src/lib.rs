@@ -44,7 +44,7 @@ pub use partition::chats::record::{
     OpaqueText, TextChange, TopicMembership, TopicMembershipRecord, UserDigest, VisibleHistory,
 };
 pub use record::{
-    Archived, Basis, Binding, CertificateIds, CloseKind, Condition, ConnectionDetails,
+    Archived, Basis, Binding, CertificateChain, CloseKind, Condition, ConnectionDetails,
     ConnectionRecord, Cursor, Dedup, EncodedRecords, ErasedBy, Erasure, Erasures, Extensions,
     Inflight, Laggard, LossRecord, LostTopic, NAME_DIGEST_CHARS, NOWHERE, ORIGINAL_ID_PROPERTY,
     ORIGINAL_TOPIC_PROPERTY, Permit, Publish, PublishHead, PublishKey, Qos0Loss,

@@ -46,7 +46,7 @@ pub use batches::append::Append;
 pub use batches::skipped::Skip;
 pub use batches::streams::ANSWERS_KEPT;
 pub use chats::memberships::{Backfill, BackfillStep, TopicMemberships};
-pub use chats::push::{OpenRound, PushCursor, PushStep};
+pub use chats::push::{OpenRound, PushCursor, PushStep, QUEUED_WITHDRAWALS_MAX, QueuedWithdrawal};
 pub use command::answer::{
     AppendAnswer, Attached, Outcome, PartitionAnswer, Rejection, Superseded,
 };
@@ -423,7 +423,12 @@ impl StateMachine for PartitionState {
                 }
             }
             PartitionCommand::Withdraw(step) => {
-                self.push_cursors.withdraw(*step, &mut self.outbox, changed);
+                self.push_cursors
+                    .withdraw(*step, Vec::new(), &mut self.outbox, changed);
+            }
+            PartitionCommand::WithdrawQueued { step, queue } => {
+                self.push_cursors
+                    .withdraw(*step, queue, &mut self.outbox, changed);
             }
             PartitionCommand::ExpireRetained { now_ms } => self.retained.expire(now_ms, changed),
             PartitionCommand::ConfirmMemberships { upto } => {

@@ -43,7 +43,7 @@ pub(crate) use reach::is_archive_only;
 pub use recorded_erasure::{NAME_DIGEST_CHARS, RecordedErasure, name_digest};
 pub use remains::{ErasedBy, RecordFate};
 pub use replay::{REPLAYED, Replay, ReplayChange, ReplayCursor, ReplayRecord, StoredReplays};
-pub use scheduled::{CertificateIds, Permit, ScheduleLimits, ScheduleRecord, ScheduleSize};
+pub use scheduled::{CertificateChain, Permit, ScheduleLimits, ScheduleRecord, ScheduleSize};
 pub use share::ShareSession;
 pub(crate) use skim::{Skimmed, skim};
 pub(crate) use source::is_push_topic;

@@ -18,6 +18,12 @@ pub fn chat_topic(topic: &str) -> Option<&str> {
     below("$chats", topic)
 }
 
+/// What follows `$timeline/`. `None` if `topic` is not `$timeline` or below it.
+#[must_use]
+pub fn timeline_topic(topic: &str) -> Option<&str> {
+    below("$timeline", topic)
+}
+
 fn below<'a>(level: &str, topic: &'a str) -> Option<&'a str> {
     match topic.strip_prefix(level)? {
         "" => Some(""),

@@ -35,7 +35,9 @@ pub use connect::client_id_of;
 pub use connection::Connection;
 pub use connection::footprint::Footprint;
 pub use established::{is_in_order, is_queue_pair, queue_group, refuses_queue};
-pub use history::{Barrier, CAUGHT_UP_TOPIC, LIVE_TOPIC, chat_topic, history_topic};
+pub use history::{
+    Barrier, CAUGHT_UP_TOPIC, LIVE_TOPIC, chat_topic, history_topic, timeline_topic,
+};
 pub use inflight::{Published, copies_bytes};
 pub use input::{Answer, Delivery, PublishTime, Token};
 pub use limits::Limits;

@@ -2,10 +2,10 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `list` | lists a user's chats with their newest messages, and counts unread messages |
+//! | `list` | lists a user's chats with their newest messages, counts unread messages, and merges timelines |
 //! | `markers` | sets and reads markers, and clears chats |
 //! | `watches` | follows the members of open chats |
-//! | `request` | parses a request to `$chats/`, and encodes its answer and the notices |
+//! | `request` | parses a request to `$chats/` or `$timeline/`, and encodes its answer and the notices |
 //! | `auth` | derives permissions from a user's memberships |
 //! | `sessions` | brings memberships to connections, at CONNECT and when they change |
 //! | `publish` | verifies edits and deletes |
@@ -33,7 +33,7 @@ use self::watches::Watches;
 use crate::delivery::history::{Code, Failure, Reader};
 use crate::limits::startups::Startups;
 
-pub use list::{Chat, ChatList, ChatQuery, Unread};
+pub use list::{Chat, ChatList, ChatQuery, Timeline, TimelineQuery, Unread, parse_filter};
 pub use markers::{MarkRequest, Marked};
 
 /// The chats of all users, as one node serves them.

@@ -121,6 +121,10 @@ routes! {
     fn change_memberships() = POST "/memberships", body: MembershipChanges => MembershipReport;
     fn memberships(name) = GET "/users/{name}/memberships", query: Page<MEMBERSHIPS_MAX> => Value;
     fn members() = GET "/memberships", query: memberships::MembersParams => Value;
+    fn count_members() = GET "/memberships/count", query: memberships::GroupParams
+        => memberships::MemberCount;
+    fn close_group() = DELETE "/memberships", query: memberships::GroupParams
+        => memberships::ClosedGroup;
     fn chats(name) = GET "/users/{name}/chats", query: chats::Params => Value;
     fn mark_chat(name, topic) = PUT "/users/{name}/chats/{topic}",
         body: chats::MarkerChange => Value;

@@ -292,6 +292,16 @@ impl Generator {
         }
     }
 
+    /// Plans without faults stay so, because the check kills a node.
+    pub(super) fn maybe_add_channels(&mut self) {
+        let plan = &mut self.plan;
+        let disturbs = |it: &(u64, Step)| matches!(it.1, Step::Fault(Fault::Kill(_), _));
+        if plan.has_chats() && plan.seed % 4 < 2 && plan.steps.iter().any(disturbs) {
+            let step = Step::Fault(Fault::Channels, plan.seed % 3 * 6000);
+            plan.steps.insert(0, (0, step));
+        }
+    }
+
     /// Adds changes of settings at the times of other steps.
     pub(super) fn maybe_change_settings(&mut self) {
         if self.plan.steps.is_empty() || self.one_in(2) {

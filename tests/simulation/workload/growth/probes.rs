@@ -85,17 +85,18 @@ const RESUMED: [(&str, &str); 5] = [
     ("$share/resumed{n}/own/task{n}", "own/task{n}"),
 ];
 
-const REQUESTS: [(&str, &str); 5] = [
+const REQUESTS: [(&str, &str); 6] = [
     ("$history/chat/own{n}", r#"{"limit": 10}"#),
     ("$history/chat/long", r#"{"limit": 10}"#),
     ("$chats/", "{}"),
+    ("$timeline/", r#"{"limit": 5}"#),
     ("$chats/chat/own{n}", r#"{"muted_until_ms": 1900000000000}"#),
     ("$chats/chat/own{n}", r#"{"watch": true}"#),
 ];
 
 /// Later ones may depend on earlier ones.
 #[rustfmt::skip]
-const CALLS: [(&str, &str, &str); 48] = [
+const CALLS: [(&str, &str, &str); 49] = [
     ("GET", "/metrics", ""),
     ("GET", "status", ""),
     ("GET", "alarms", ""),
@@ -132,6 +133,7 @@ const CALLS: [(&str, &str, &str); 48] = [
     ("GET", "users/joiner{n}/memberships", ""),
     ("GET", "memberships?filter=chat%2Fown{n}", ""),
     ("GET", "memberships?filter=chat%2Flarge&limit=5", ""),
+    ("GET", "memberships/count?filter=chat%2Fown{n}", ""),
     ("GET", "users/probe/chats", ""),
     ("POST", "unread", r#"{"users": ["probe"]}"#),
     ("DELETE", "users/joiner{n}/memberships/chat%2Flarge", ""),

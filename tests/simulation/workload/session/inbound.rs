@@ -96,6 +96,10 @@ impl ClientSession {
             ["$from", "live"] => self.replay_end(&json(), publish.dup),
             ["$chats", ..] => self.chat(&json())?,
             ["$history", ..] => self.page(&json())?,
+            ["$events", "push" | "withdrawn", _]
+                if json()["topic"]
+                    .as_str()
+                    .is_some_and(|it| it.starts_with(CANARIES)) => {}
             ["$events", "push", _] => self.push(&json(), &id.unwrap_or_default()),
             ["$events", "presence", _] => self.presence(&json()),
             ["$events", "withdrawn", _] => {

@@ -1,6 +1,7 @@
 //! Reads pages and counts of history from any replica that has the range. A read index comes first, so a read sees every message that was
 //! acknowledged before it began (P9).
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -91,7 +92,14 @@ pub struct HistorySelection {
     pub only_sender: Option<Text>,
     /// Only the messages of these kinds.
     pub kinds: MessageKinds,
+    /// Returns an [`outline`](HistoryPage::outline), and no messages. It has a `next` whenever it is full, and ends after a few that are left out.
+    pub wants_outline: bool,
+    /// Only finds a [`quiet`](HistoryPage::quiet) message, also one that is erased but still on disk.
+    pub only_quiet: bool,
 }
+
+/// A selected message without its content. With 0 `bytes`, it is the entry at which a search has stopped.
+pub type HistoryOutline = proto::HistoryOutline;
 
 /// The result of one selection.
 #[derive(Debug, Default)]
@@ -124,6 +132,8 @@ pub struct HistoryPage {
     pub latest: Option<Position>,
     /// The page has ended at history that is still to be restored from a backup.
     pub is_awaited: bool,
+    /// In place of `messages`, [on request](HistorySelection::wants_outline).
+    pub outline: Vec<HistoryOutline>,
 }
 
 impl HistorySelection {
@@ -151,6 +161,8 @@ impl HistorySelection {
             accepts_awaited: false,
             only_sender: None,
             kinds: MessageKinds::default(),
+            wants_outline: false,
+            only_quiet: false,
         }
     }
 
@@ -189,6 +201,8 @@ impl HistorySelection {
             edits_of: self.edits_of.map(|it| it.0),
             mentions_of: self.mentions_of.as_deref().map(str::to_owned),
             skips_ordinary: self.skips_ordinary,
+            wants_outline: self.wants_outline,
+            only_quiet: self.only_quiet,
             without_quiet: self.kinds.without_quiet,
             property_name: self.kinds.property.as_ref().map(|it| it.0.clone()),
             property_value: self.kinds.property.as_ref().map(|it| it.1.clone()),
@@ -227,6 +241,7 @@ fn decode(partition: PartitionId, page: proto::HistoryPage, upto: Position) -> O
         is_awaited: page.is_awaited,
         ranges: page.ranges.iter().map(HistoryRange::decode).collect(),
         complete_from_ms: page.complete_from_ms,
+        outline: page.outline,
     })
 }
 
@@ -432,7 +447,7 @@ impl Reader {
         let (mut block, mut count, mut visits) = (BlockWriter::default(), 0, 0);
         let kinds = MessageKinds::of(wanted);
         let is_search = wanted.skips_ordinary || kinds.is_filter();
-        let visits_max = match wanted.is_for_chats {
+        let visits_max = match wanted.is_for_chats || wanted.wants_outline {
             true => wanted.limit.min(HISTORY_LIMIT_MAX) + CHAT_SKIPS_MAX.get(),
             false if is_search => VISITS_MAX.get().min(HISTORY_LIMIT_MAX),
             false => VISITS_MAX.get(),
@@ -440,8 +455,22 @@ impl Reader {
         let (mut last, mut has_edits, mut quiet) = (wanted.after.clone(), false, (0, 0));
         let (mut latest, mut failure) = (0, None);
         let only_sender = wanted.only_sender.as_deref().map(str::as_bytes);
-        let mut mentions = 0;
+        let (mut mentions, mut outline) = (0, Vec::new());
+        // What the newest edit of a message says about the mention. A count meets it before its original.
+        let mut edited = BTreeMap::new();
+        let outline_of = |it: &Found<'_>, bytes: usize| HistoryOutline {
+            position: it.position,
+            time_ms: it.time_ms,
+            bytes: bytes as u32,
+        };
         let visit = |found: &Found<'_>| {
+            if wanted.only_quiet {
+                let message = archived_of(found.despite_erasure());
+                if message.is_quiet() || message.is_qos0() {
+                    quiet = (found.position, found.time_ms);
+                }
+                return ControlFlow::Break(cursor_at(found));
+            }
             visits += 1;
             if only_sender.is_some() || is_search {
                 visits += (found.bytes() / VISIT_BYTES) as u32;
@@ -470,6 +499,11 @@ impl Reader {
                     None => wanted.is_for_chats && (archived.is_quiet() || archived.is_qos0()),
                 };
                 let has_expired = now.has_passed(archived.expires_ms());
+                if let Some(user) = wanted.mentions_of.as_ref().filter(|_| !has_expired)
+                    && let Some(original) = archived.edits()
+                {
+                    (edited.entry(original.0)).or_insert_with(|| archived.mentions(user));
+                }
                 if (wanted.is_for_chats || is_left_out)
                     && topic.is_some_and(|topic| is_kept(it, topic))
                 {
@@ -494,13 +528,19 @@ impl Reader {
                 }
                 count += 1;
                 if let Some(user) = &wanted.mentions_of {
-                    mentions += u32::from(archived_of(entry).mentions(user));
+                    let by_edit = edited.remove(&entry.position).flatten();
+                    let is_mentioned = by_edit.or_else(|| archived_of(entry).mentions(user));
+                    mentions += u32::from(is_mentioned == Some(true));
                 }
                 last = Some(cursor_at(found));
                 if !wanted.only_count {
-                    block.push(entry);
-                    // A chat list needs no proof that older messages follow, which could take a search through all runs.
-                    if wanted.is_for_chats && count >= wanted.limit {
+                    if wanted.wants_outline {
+                        outline.push(outline_of(found, found.bytes()));
+                    } else {
+                        block.push(entry);
+                    }
+                    // These need no proof that older messages follow, which could take a search through all runs.
+                    if (wanted.is_for_chats || wanted.wants_outline) && count >= wanted.limit {
                         return ControlFlow::Break(cursor_at(found));
                     }
                 }
@@ -509,10 +549,17 @@ impl Reader {
                 // QoS 0 messages, which may expire before the others of their topic.
                 completeness.floor = completeness.floor.max(Position(found.position));
             }
-            match visits >= visits_max {
-                true => ControlFlow::Break(cursor_at(found)),
-                false => ControlFlow::Continue(()),
+            if visits < visits_max {
+                return ControlFlow::Continue(());
             }
+            if wanted.wants_outline
+                && outline
+                    .last()
+                    .is_none_or(|it| it.position != found.position)
+            {
+                outline.push(outline_of(found, 0));
+            }
+            ControlFlow::Break(cursor_at(found))
         };
         let after = wanted.after.as_ref().map(|it| (&it.topic[..], it.position));
         let mut span = Span {
@@ -580,6 +627,7 @@ impl Reader {
             quiet: quiet.0,
             quiet_ms: quiet.1,
             is_awaited,
+            outline,
         })
     }
 }

@@ -363,7 +363,7 @@ impl Sinks {
         };
         // A push event about a dead letter could be rejected, and become a dead letter in turn.
         if is_in(&direct) || is_in(&self.partitions.config.all_push_filters()) {
-            let why = "the dead-letter topic must match none of direct_filters, cluster.push_filters and cluster.member_push_filters";
+            let why = "the dead-letter topic must match none of direct_filters, cluster.push_filters, cluster.member_push_filters and cluster.broadcast_push_filters";
             return Err(invalid("dead_letter_topic", why));
         }
         Ok(())

@@ -129,7 +129,12 @@ impl TopicMemberships {
         }
     }
 
-    async fn ask_confirmed(&self, partition: PartitionId, index: u64, skips_connections: bool) {
+    pub(super) async fn ask_confirmed(
+        &self,
+        partition: PartitionId,
+        index: u64,
+        skips_connections: bool,
+    ) {
         let request = proto::TopicMembershipsRequest {
             partition: u32::from(partition.0),
             at_least: index,
@@ -179,7 +184,7 @@ impl TopicMemberships {
     }
 
     /// Waits until the cluster uses topic memberships.
-    async fn until_used(&self, group: &Partition) {
+    pub(super) async fn until_used(&self, group: &Partition) {
         let mut is_used = self.control.uses_topic_memberships().subscribe();
         while !*is_used.borrow_and_update() {
             // The control group of a restored cluster may be older than its partitions.

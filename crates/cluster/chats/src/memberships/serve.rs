@@ -1,6 +1,7 @@
 //! The replica's end of a read of topic memberships.
 
 use magpie_codec::Text;
+use magpie_failpoint::Size;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::proto;
 use magpie_partitions::query::{partition_id, replica, unavailable};
@@ -10,6 +11,9 @@ use magpie_state::{Position, TopicMembership};
 use tonic::Status;
 
 magpie_partitions::query!(batched TopicMembershipsRequest -> TopicMembershipsReply: topic_memberships, serve);
+
+/// The members that are counted while the state is locked once.
+const COUNT_STEP: Size<usize> = Size::new(4096, "backfill step", 1);
 
 /// Serves a read from the local replica. The caller bounds the wait.
 pub(super) async fn serve(
@@ -36,6 +40,16 @@ pub(super) async fn serve(
             .changed()
             .await
             .map_err(|_| Status::unavailable("the replica has stopped"))?;
+    }
+    let mut count = 0;
+    let mut counted = request.wants_count.then(String::new);
+    while let Some((filter, after)) = request.filter.as_ref().zip(counted) {
+        let step = COUNT_STEP.get();
+        let (more, last) =
+            group.with_state(|it| it.memberships().count_members(filter, &after, step));
+        count += more as u64;
+        counted = (more == step).then_some(last);
+        tokio::task::yield_now().await;
     }
     let (after, limit) = (&request.after, request.limit as usize);
     Ok(group.with_state(|state| {
@@ -65,6 +79,8 @@ pub(super) async fn serve(
         let erased = erased.and_then(|it| Text::try_from(it).ok());
         proto::TopicMembershipsReply {
             changes_upto: request.at_least,
+            count,
+            is_closing: chat.is_some_and(|it| state.memberships().closing().contains_key(it)),
             erased_chats: erased
                 .iter()
                 .flat_map(|it| state.memberships().erased_chats(it))

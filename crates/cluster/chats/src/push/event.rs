@@ -1,6 +1,6 @@
 //! The JSON of push events and their withdrawals.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -55,6 +55,8 @@ struct Event<'a> {
     payload_bytes: usize,
     #[serde(flatten)]
     preview: Option<&'a Preview<'a>>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    broadcast: bool,
     #[serde(flatten)]
     named: Named<'a>,
     /// Maps the named users who have an unread mention to its id.
@@ -66,6 +68,8 @@ struct Event<'a> {
 struct Withdrawal<'a> {
     topic: &'a str,
     id: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    broadcast: bool,
     #[serde(flatten)]
     named: Named<'a>,
 }
@@ -105,7 +109,7 @@ pub(super) fn compose(
         sent: Vec::new(),
         sources: Vec::new(),
         clients: 0,
-        next: page.next,
+        next: page.next.clone(),
     };
     let (mut rest, mut bytes) = (&page.recipients[..], 0);
     let id_of = |it: Position| MessageId::new(partition.0, it.0, mark).to_string();
@@ -114,9 +118,19 @@ pub(super) fn compose(
         Some(summary.newest.position)
     };
     let mention_id = |it: &Recipient| mention(it).map(id_of);
-    while let Some(first) = rest.first() {
-        let summary_for = |it: &Recipient| summaries[it.message as usize].seen_by(it);
-        let (summary, mut listed) = (summary_for(first), 0);
+    let summary_for = |it: &Recipient| summaries[it.message as usize].seen_by(it);
+    let mut broadcasts = page.broadcasts(summaries).peekable();
+    loop {
+        // A broadcast is the first event of its topic, and names the first of those who are mentioned.
+        let begun =
+            broadcasts.next_if(|at| rest.first().is_none_or(|it| *at <= it.message as usize));
+        let Some((at, summary)) = (begun.map(|at| (at, &summaries[at]))).or_else(|| {
+            rest.first()
+                .map(|it| (it.message as usize, summary_for(it)))
+        }) else {
+            break;
+        };
+        let mut listed = 0;
         let fitting = rest.iter().take_while(|it| {
             let fits = std::ptr::eq(summary_for(it), summary) && listed < CLIENTS_BYTES;
             listed += json(&(&it.client, &it.user)).len();
@@ -133,14 +147,12 @@ pub(super) fn compose(
             id: id_of(summary.newest.position),
             time_ms: summary.published_ms,
             sender: summary.sender.as_deref(),
-            senders: senders
-                .clone()
-                .map(|it| (it.0.as_str(), id_of(it.1)))
-                .collect(),
+            senders: senders.map(|it| (it.0.as_str(), id_of(it.1))).collect(),
             more_senders: summary.senders.has_more,
             count: summary.count,
             payload_bytes,
             preview: preview.as_ref(),
+            broadcast: begun.is_some(),
             named: Named::new(&names, summary.by_membership),
             mentions: named
                 .iter()
@@ -163,20 +175,24 @@ pub(super) fn compose(
         bytes += payload.len() + properties.map(|it| it.1.len()).sum::<usize>();
         events.sources.push(sources);
         events.payloads.push(payload.into());
-        let mut positions = BTreeSet::from([summary.newest.position]);
-        positions.extend(senders.map(|it| it.1));
-        positions.extend(named.iter().filter_map(mention));
+        let newest = named.iter().filter_map(mention);
         events.sent.push(SentEvent {
             topic: summary.newest.topic.clone(),
-            positions: positions.into_iter().collect(),
+            positions: summary.oldest..=newest.fold(summary.newest.position, Position::max),
             names,
         });
         events.clients += named.len() as u64;
         rest = others;
-        if let Some(last) = named
-            .last()
-            .filter(|_| bytes >= bytes_max && !rest.is_empty())
-        {
+        if bytes < bytes_max {
+            continue;
+        }
+        if rest.first().is_none_or(|it| it.message as usize > at) {
+            let (message, client) = (at + 1, String::new());
+            if !rest.is_empty() || broadcasts.peek().is_some() {
+                events.next = Place { message, client };
+            }
+            break;
+        } else if let Some(last) = named.last() {
             events.next = Place::after(last);
             break;
         }
@@ -211,7 +227,7 @@ pub(super) fn with_sources(
 pub(super) fn withdrawal(
     topic: &TopicName,
     id: MessageId,
-    by_membership: bool,
+    (by_membership, broadcast): (bool, bool),
     names: &[Name],
 ) -> (Bytes, usize) {
     let mut listed = 0;
@@ -224,6 +240,7 @@ pub(super) fn withdrawal(
     let payload = json(&Withdrawal {
         topic: topic.as_str(),
         id: id.to_string(),
+        broadcast,
         named: Named::new(&names[..count], by_membership),
     });
     (payload.into(), count)

@@ -70,6 +70,7 @@ impl Leader<'_> {
     ) -> Previews {
         let described = page.recipients.iter();
         let described = described.map(|it| summaries[it.message as usize].seen_by(it));
+        let described = described.chain(page.broadcasts(summaries).map(|at| &summaries[at]));
         let described = described.filter(|it| it.preview.is_some());
         let described = BTreeMap::from_iter(described.map(|it| (it.newest.position, it)));
         let mut previews = Previews::default();

@@ -1,6 +1,7 @@
 //! Queries the partitions of sessions or members for the recipients that a push event names, one page at a time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::time::Duration;
 
 use magpie_access::{Policy, Subject};
@@ -11,7 +12,7 @@ use magpie_partitions::query::{partition_id, replica, unavailable};
 use magpie_partitions::replica_task::Partition;
 use magpie_partitions::{Partitions, proto};
 use magpie_state::partition::{NewestMessage, PartitionState, Recipient};
-use magpie_state::{Basis, ClientId, PartitionId, Position};
+use magpie_state::{Basis, ClientId, PartitionId, Position, partition_of};
 use tonic::Status;
 
 use super::round::Summary;
@@ -49,6 +50,8 @@ impl Place {
 pub(super) struct Page {
     pub(super) recipients: Vec<proto::Recipient>,
     pub(super) next: Place,
+    /// Whether it begins after some recipients of the first message.
+    pub(super) is_continued: bool,
 }
 
 impl Page {
@@ -71,13 +74,25 @@ impl Page {
         }
         recipients.retain(|it| (it.message as usize, &it.client) <= (next.message, &next.client));
         recipients.sort_unstable_by(|a, b| (a.message, &a.client).cmp(&(b.message, &b.client)));
-        Some(Self { recipients, next })
+        Some(Self {
+            recipients,
+            next,
+            is_continued: false,
+        })
     }
 
-    /// Removes the members who have muted their chat, unless they have an unread mention.
+    /// The indexes of the broadcasts that begin on this page.
+    pub(super) fn broadcasts(&self, summaries: &[Summary]) -> impl Iterator<Item = usize> {
+        let end = self.next.message + usize::from(!self.next.client.is_empty());
+        (usize::from(self.is_continued)..end).filter(|at| summaries[*at].is_broadcast)
+    }
+
+    /// Removes the members who have muted their chat or get a broadcast, unless they have an unread mention.
     pub(super) fn retain_notified(&mut self, summaries: &[Summary]) {
-        self.recipients
-            .retain(|it| !it.is_muted || summaries[it.message as usize].mention_of(it).is_some());
+        self.recipients.retain(|it| {
+            let summary = &summaries[it.message as usize];
+            !(it.is_muted || summary.is_broadcast) || summary.mention_of(it).is_some()
+        });
     }
 
     /// Removes the clients that would not receive the message if they connected now.
@@ -126,17 +141,33 @@ pub(super) async fn ask(
     after: &str,
     may_wait: bool,
 ) -> Option<Page> {
-    let (mut messages, mut bytes) = (Vec::new(), 0);
+    let (mut messages, mut bytes, mut cut) = (Vec::new(), 0, None);
     for Summary {
         newest,
         by_membership,
+        is_broadcast,
         sender,
         for_sender,
         mentions,
         ..
     } in summaries.iter().take(MESSAGES_MAX.get())
     {
-        messages.push(proto::NewestMessage {
+        let from = if messages.is_empty() { after } else { "" };
+        let mentioned = mentions.range::<str, _>((Bound::Excluded(from), Bound::Unbounded));
+        let mut only_users = Vec::new();
+        for (user, _) in mentioned.take_while(|_| *is_broadcast) {
+            if bytes >= QUERY_BYTES {
+                let last = only_users.last().cloned();
+                cut = last.map(|client| Place {
+                    message: messages.len(),
+                    client,
+                });
+                break;
+            }
+            bytes += user.len() + RECIPIENT_BYTES;
+            only_users.push(user.to_string());
+        }
+        let message = proto::NewestMessage {
             topic: newest.topic.as_str().to_owned(),
             position: newest.position.0,
             publisher: match by_membership {
@@ -147,13 +178,21 @@ pub(super) async fn ask(
             wants_markers: !mentions.is_empty(),
             by_others: newest.by_others.0,
             by_other_senders: for_sender.as_ref().map_or(0, |it| it.newest.position.0),
-        });
+            only_users,
+        };
+        messages.push((message, *is_broadcast));
         bytes += newest.topic.as_str().len() + newest.publisher.0.len();
         if bytes >= QUERY_BYTES {
             break;
         }
     }
-    ask_about(partitions, source, messages, after, may_wait).await
+    let mut page = ask_about(partitions, source, messages, after, may_wait).await?;
+    if let Some(cut) = cut.filter(|it| *it < page.next) {
+        page.recipients.retain(|it| Place::after(it) <= cut);
+        page.next = cut;
+    }
+    page.is_continued = !after.is_empty();
+    Some(page)
 }
 
 /// As [`ask`], for all members or sessions of a topic, whatever they have read or muted.
@@ -172,27 +211,32 @@ pub(super) async fn ask_all(
         wants_markers: true,
         ..Default::default()
     };
-    ask_about(partitions, source, vec![message], after, false).await
+    ask_about(partitions, source, vec![(message, false)], after, false).await
 }
 
+/// Each message comes with whether it is a broadcast, which concerns only the partitions of its `only_users`.
 async fn ask_about(
     partitions: &Partitions,
     (partition, group): (PartitionId, &Partition),
-    messages: Vec<proto::NewestMessage>,
+    messages: Vec<(proto::NewestMessage, bool)>,
     after: &str,
     may_wait: bool,
 ) -> Option<Page> {
     // The indexes of the messages that each partition is asked about.
     let mut asked = BTreeMap::<PartitionId, Vec<u32>>::new();
     group.with_state(|state| {
-        for (at, message) in (0..).zip(&messages) {
-            let known = message
-                .by_membership
-                .then(|| state.memberships().recipient_partitions(&message.topic));
-            for target in known
-                .flatten()
-                .unwrap_or_else(|| partitions.all().collect())
-            {
+        for (at, (message, is_broadcast)) in (0..).zip(&messages) {
+            let known = if *is_broadcast {
+                let homes = message
+                    .only_users
+                    .iter()
+                    .map(|it| partition_of(it, partitions.count()));
+                Some(Vec::from_iter(BTreeSet::from_iter(homes)))
+            } else {
+                let known = || state.memberships().recipient_partitions(&message.topic);
+                message.by_membership.then(known).flatten()
+            };
+            for target in known.unwrap_or_else(|| partitions.all().collect()) {
                 asked.entry(target).or_default().push(at);
             }
         }
@@ -204,7 +248,7 @@ async fn ask_about(
             partition: u32::from(partition.0),
             messages: indexes
                 .iter()
-                .map(|at| messages[*at as usize].clone())
+                .map(|at| messages[*at as usize].0.clone())
                 .collect(),
             after: if indexes[0] == 0 { after } else { "" }.to_owned(),
             bytes_max,
@@ -241,7 +285,8 @@ async fn serve(
     let mut bytes_left = request.bytes_max.min(PAGE_BYTES) as usize;
     let mut after = request.after.as_str();
     let now_ms = groups.clock().now_ms();
-    for (message, newest) in (0..).zip(request.messages) {
+    for (message, mut newest) in (0..).zip(request.messages) {
+        let only_users = std::mem::take(&mut newest.only_users);
         let by_membership = newest.by_membership;
         let wants_markers = newest.wants_markers;
         let newest = decode(newest).ok_or_else(|| Status::invalid_argument("invalid name"))?;
@@ -255,7 +300,7 @@ async fn serve(
                     state,
                     message,
                     newest,
-                    after,
+                    (after, &only_users),
                     limit,
                     wants_markers,
                     now_ms,
@@ -314,7 +359,7 @@ fn members(
     state: &PartitionState,
     message: u32,
     (partition, newest): (PartitionId, &NewestMessage),
-    after: &str,
+    (after, only_users): (&str, &[String]),
     limit: usize,
     wants_markers: bool,
     now_ms: u64,
@@ -322,7 +367,15 @@ fn members(
     let memberships = state.memberships();
     // At the end of time, no chat is muted.
     let mutes_at_ms = if wants_markers { u64::MAX } else { now_ms };
-    let unread = memberships.unread_members((partition, newest), mutes_at_ms, after, limit);
+    let unread = if only_users.is_empty() {
+        memberships.unread_members((partition, newest), mutes_at_ms, after, limit)
+    } else {
+        // The caller compares their markers with their mentions.
+        let users = only_users.iter().map(String::as_str);
+        users
+            .filter(|it| memberships.get(it, newest.topic.as_str()).is_some())
+            .collect()
+    };
     let encode = |user: &str| {
         let mut member = proto::Recipient {
             message,

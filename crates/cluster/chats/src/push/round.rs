@@ -34,6 +34,10 @@ pub(super) struct Summary {
     pub(super) newest: NewestMessage,
     /// The recipients are the members of a chat, and not sessions.
     pub(super) by_membership: bool,
+    /// One event stands for all those members, and only the mentioned ones are named.
+    pub(super) is_broadcast: bool,
+    /// The first message of the round.
+    pub(super) oldest: Position,
     /// The number of messages in the round.
     pub(super) count: u64,
     pub(super) senders: Senders,
@@ -49,7 +53,7 @@ pub(super) struct Summary {
     /// In a chat: the summary up to the newest message of another sender. It counts for the sender of the newest one.
     pub(super) for_sender: Option<Box<Self>>,
     /// In a chat: for each mentioned user, the summary up to the newest mention.
-    pub(super) mentions: BTreeMap<UserDigest, Arc<Self>>,
+    pub(super) mentions: BTreeMap<Box<str>, Arc<Self>>,
 }
 
 /// The senders of a topic's new messages.
@@ -120,10 +124,7 @@ impl Summary {
 
     /// The newest message that mentions this member, unless the member has read it.
     pub(super) fn mention_of(&self, member: &Recipient) -> Option<&Self> {
-        if self.mentions.is_empty() {
-            return None;
-        }
-        let mention: &Self = self.mentions.get(&UserDigest::of(&member.client))?;
+        let mention: &Self = self.mentions.get(member.client.as_str())?;
         (mention.newest.position.0 > member.read).then_some(mention)
     }
 
@@ -150,6 +151,8 @@ pub(super) struct Round {
     pub(super) skips_quiet: bool,
     /// The topics whose recipients are members.
     pub(super) member_filters: Vec<TopicFilter>,
+    /// Those among them that get broadcasts.
+    pub(super) broadcast_filters: Vec<TopicFilter>,
     /// The messages of those topics were read from history up to here.
     history_upto: Position,
     topics: BTreeMap<TopicName, Summary>,
@@ -168,6 +171,7 @@ impl Round {
             bytes_max: ROUND_BYTES_MAX,
             skips_quiet: false,
             member_filters: Vec::new(),
+            broadcast_filters: Vec::new(),
             history_upto: Position::START,
             topics: BTreeMap::new(),
             mentioned_by: BTreeMap::new(),
@@ -288,12 +292,14 @@ impl Round {
         let mut mentions = BTreeMap::new();
         let mut senders = Senders::default();
         let mut all_expire_ms = publish.expires_ms();
+        let mut oldest = position;
         let (topic, count, by_others, for_sender) = match self.topics.remove(topic) {
             None => (topic.compact(), 0, Position::START, None),
             Some(mut before) => {
                 self.memory -= before.memory();
                 mentions = std::mem::take(&mut before.mentions);
                 senders = before.senders.clone();
+                oldest = before.oldest;
                 let by_others = match before.newest.publisher == publish.client {
                     true => before.newest.by_others,
                     false => before.newest.position,
@@ -324,6 +330,8 @@ impl Round {
                 by_others,
             },
             by_membership: self.member_filters.iter().any(|it| it.matches(&topic)),
+            is_broadcast: self.broadcast_filters.iter().any(|it| it.matches(&topic)),
+            oldest,
             count: count + 1,
             senders,
             all_expire_ms,
@@ -348,15 +356,14 @@ impl Round {
     /// Makes `summary` the newest mention of the users that its message names.
     fn add_mentions(
         &mut self,
-        mentions: &mut BTreeMap<UserDigest, Arc<Summary>>,
+        mentions: &mut BTreeMap<Box<str>, Arc<Summary>>,
         summary: &Summary,
         message: &Message,
     ) {
         let mut shared = None;
         let users = message.properties.iter().flat_map(|it| it.mentions());
         for user in users.filter(|it| message.sender.as_ref() != Some(*it)) {
-            let user = UserDigest::of(user);
-            if !mentions.contains_key(&user) && !self.admit_mention(summary) {
+            if !mentions.contains_key(user.as_str()) && !self.admit_mention(summary, user) {
                 magpie_metrics::PUSH_MENTIONS_DROPPED_TOTAL.increment(1);
                 continue;
             }
@@ -364,7 +371,7 @@ impl Round {
                 self.memory += summary.memory();
                 Arc::new(summary.clone())
             });
-            let replaced = mentions.insert(user, Arc::clone(shared));
+            let replaced = mentions.insert(user.as_str().into(), Arc::clone(shared));
             self.memory -= replaced
                 .and_then(Arc::into_inner)
                 .map_or(0, |it| it.memory());
@@ -372,17 +379,20 @@ impl Round {
     }
 
     /// Counts a newly mentioned user against the limit of the summary's sender, unless that is reached.
-    fn admit_mention(&mut self, summary: &Summary) -> bool {
+    /// A long name counts as several.
+    fn admit_mention(&mut self, summary: &Summary, name: &str) -> bool {
         let sender = summary.sender.as_deref().map(UserDigest::of);
         let key = (summary.newest.topic.clone(), sender);
         let count = self.mentioned_by.entry(key).or_insert_with(|| {
             self.memory += MENTION_BYTES;
             0
         });
-        if *count == MENTIONED_MAX {
+        let weight = 1 + name.len() / MENTION_BYTES;
+        if *count + weight > MENTIONED_MAX {
             return false;
         }
-        *count += 1;
+        *count += weight;
+        self.memory += name.len();
         true
     }
 

@@ -3,6 +3,7 @@
 //! It is not replicated, because a message to 100,000 members would then write 100,000 names.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
 
 use magpie_codec::TopicName;
 use magpie_state::Position;
@@ -19,8 +20,8 @@ pub(super) type Name = (String, Option<String>);
 #[derive(Debug)]
 pub(super) struct SentEvent {
     pub(super) topic: TopicName,
-    /// The messages whose ids the event has.
-    pub(super) positions: Vec<Position>,
+    /// From the first message that the event counts to the last whose id it has.
+    pub(super) positions: RangeInclusive<Position>,
     pub(super) names: Vec<Name>,
 }
 
@@ -53,7 +54,7 @@ impl SentEvents {
             && let Some((oldest, bytes)) = self.events.pop_front()
         {
             self.bytes -= bytes;
-            self.floor = oldest.positions.into_iter().fold(self.floor, Position::max);
+            self.floor = self.floor.max(*oldest.positions.end());
         }
     }
 
@@ -65,13 +66,21 @@ impl SentEvents {
         position: Position,
         after: &str,
     ) -> Option<Vec<Name>> {
-        if position <= self.floor {
-            return None;
-        }
-        let events = self.events.iter().map(|it| &it.0);
-        let events = events.filter(|it| it.positions.contains(&position) && it.topic == *topic);
+        let events = self.covering(topic, position)?;
         let names = events.flat_map(|it| &it.names).filter(|it| *it.0 > *after);
         Some(BTreeMap::from_iter(names.cloned()).into_iter().collect())
+    }
+
+    /// The events that have counted a message; `None` if they are not known.
+    pub(super) fn covering(
+        &self,
+        topic: &TopicName,
+        position: Position,
+    ) -> Option<impl Iterator<Item = &SentEvent>> {
+        let events = self.events.iter().map(|it| &it.0);
+        let events =
+            events.filter(move |it| it.positions.contains(&position) && it.topic == *topic);
+        (position > self.floor).then_some(events)
     }
 
     /// Removes an erased user, whose name a later withdrawal would otherwise store again.
@@ -88,7 +97,6 @@ impl SentEvent {
         let name = |it: &Name| NAME_BYTES + it.0.len() + it.1.as_ref().map_or(0, String::len);
         2 * size_of::<Self>()
             + self.topic.as_str().len()
-            + self.positions.capacity() * size_of::<Position>()
             + self.names.iter().map(name).sum::<usize>()
     }
 }
@@ -100,7 +108,7 @@ mod tests {
     fn event(positions: &[u64], names: &[&str]) -> SentEvent {
         SentEvent {
             topic: TopicName::from_static("chat/1"),
-            positions: positions.iter().copied().map(Position).collect(),
+            positions: Position(positions[0])..=Position(positions[positions.len() - 1]),
             names: names.iter().map(|it| ((*it).to_owned(), None)).collect(),
         }
     }
@@ -118,7 +126,8 @@ mod tests {
         sent.add(event(&[12], &["a", "c"]));
         assert_eq!(named(&sent, 12, "").as_deref(), Some("acd"));
         assert_eq!(named(&sent, 12, "a").as_deref(), Some("cd"));
-        assert_eq!(named(&sent, 13, "").as_deref(), Some(""));
+        assert_eq!(named(&sent, 13, "").as_deref(), Some("cd"));
+        assert_eq!(named(&sent, 15, "").as_deref(), Some(""));
         assert_eq!(named(&sent, 10, ""), None);
         let elsewhere = sent.recipients(&TopicName::from_static("chat/2"), Position(12), "");
         assert_eq!(elsewhere, Some(Vec::new()));

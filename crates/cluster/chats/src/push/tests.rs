@@ -156,7 +156,7 @@ fn an_event_lists_the_newest_senders_and_says_if_there_are_more() {
 fn a_withdrawal_to_a_large_group_is_split_into_bounded_events() {
     let names = Vec::from_iter((0..10_000).map(|it| (format!("user-{it:05}"), None)));
     let (topic, id) = (TopicName::from_static("a"), MessageId::new(3, 3, MARK));
-    let (payload, count) = event::withdrawal(&topic, id, true, &names);
+    let (payload, count) = event::withdrawal(&topic, id, (true, false), &names);
     assert!((16 << 10..33 << 10).contains(&payload.len()));
     let users = Vec::from_iter(names[..count].iter().map(|it| &it.0));
     let event: Value = serde_json::from_slice(&payload).expect("JSON");
@@ -220,6 +220,43 @@ fn a_large_group_is_split_into_bounded_events_and_commands() {
         after = events.next.client;
     }
     assert_eq!((named, commands), (clients, 4));
+}
+
+#[test]
+fn a_channel_has_one_broadcast_however_its_events_are_split() {
+    let mut round = Round::new(0, false);
+    let filter = |text| TopicFilter::try_from(text).expect("a filter");
+    (round.member_filters, round.broadcast_filters) = (vec![filter("#")], vec![filter("c/+")]);
+    for (position, topic) in (1..).zip(["a", "c/1", "c/2", "c/3", "d"]) {
+        round.add(Position(position), &publish(topic, "", b"", None), NOW);
+    }
+    let (summaries, _) = round.remaining(None);
+    let many = Vec::from_iter((0..4000).map(|it| format!("user-{it:05}")));
+    let all = [(0, "a")]
+        .into_iter()
+        .chain(many.iter().map(|it| (2, it.as_str())));
+    let all = Vec::from_iter(all.chain([(4, "d")]));
+    for bytes_max in [1, 40_000, usize::MAX] {
+        let (mut done, mut after, mut found, mut named) = (0, String::new(), Vec::new(), 0);
+        while done < summaries.len() {
+            let rest = all.iter().filter(|it| (it.0, it.1) > (done as u32, &after));
+            let rest = Vec::from_iter(rest.map(|it| (it.0 - done as u32, it.1)));
+            let page = Page::merge(vec![reply(&rest, false)], summaries.len() - done);
+            let mut page = page.expect("complete");
+            page.is_continued = !after.is_empty();
+            let events = compose(&summaries[done..], page, bytes_max);
+            for payload in &events.payloads {
+                let event: Value = serde_json::from_slice(payload).expect("JSON");
+                named += event["users"].as_array().expect("a list").len();
+                found.extend((event["broadcast"] == true).then(|| event["topic"].clone()));
+            }
+            (done, after) = (done + events.next.message, events.next.client);
+        }
+        assert_eq!(
+            (found, named),
+            (["c/1", "c/2", "c/3"].map(Value::from).to_vec(), all.len())
+        );
+    }
 }
 
 #[test]

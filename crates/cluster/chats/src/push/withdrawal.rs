@@ -1,4 +1,4 @@
-//! Publishes `$events/withdrawn/N` for a message that is deleted after a push event has had its id.
+//! Publishes `$events/withdrawn/N` for a message that is deleted after a push event has counted it.
 //!
 //! A delete is a pending erasure, so a second replicated cursor follows those. The partition
 //! forgets no erasure before this cursor has passed it, and a new leader therefore misses none.
@@ -6,29 +6,78 @@
 //! The leader withdraws between its rounds. So a message is either gone before a round reads it, or
 //! its events are in [`SentEvents`] before its erasure is examined. If that memory does not reach
 //! back far enough, the withdrawal names all recipients that the topic has now.
+//!
+//! Such a withdrawal, or one with many known recipients, moves into a replicated queue, so that the
+//! cursor passes on. The queue's topics take turns, and a large one rests between its pages.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
+use magpie_archive::history::read::{HISTORY_SELECTIONS_MAX, HistorySelection};
 use magpie_codec::{MessageId, Text, TopicFilter, TopicName};
 use magpie_failpoint::Size;
 use magpie_partitions::replica_task::{propose, uncancelled};
-use magpie_state::partition::{OpenRound, PartitionCommand, PartitionState, PushCursor, PushStep};
-use magpie_state::{ClientId, Erasure, Position};
+use magpie_state::partition::{
+    OpenRound, PartitionCommand, PartitionState, PushCursor, PushStep, QUEUED_WITHDRAWALS_MAX,
+    QueuedWithdrawal,
+};
+use magpie_state::{ClientId, Erasure, Position, Version};
+use tokio::time::Instant;
 
 use super::sent::{Name, SENT_BYTES_MAX, SentEvents};
 use super::{Leader, event, recipients};
 
 /// The most erasures that one command passes.
-const ERASURES_MAX: Size<usize> = Size::new(1024, "push step", 1);
+const ERASURES_MAX: Size<usize> = Size::new(HISTORY_SELECTIONS_MAX, "push step", 1);
 /// The most queries for one command, so that many deletes of old messages do not delay a round.
 const QUERIES_MAX: usize = 64;
+/// A withdrawal with more recipients is queued, and its topic rests after a turn with more.
+const NAMES_FEW: Size<usize> = Size::new(2000, "push step", 1);
+const REST: Duration = Duration::from_secs(1);
+/// Without an answer in this time, no message counts as quiet.
+const QUIET_WITHIN: Duration = Duration::from_secs(2);
+
+/// What a leader remembers between its withdrawals.
+#[derive(Default)]
+pub(super) struct Withdrawing {
+    /// The messages of the erasures up to here were looked up.
+    examined: Position,
+    /// The erasures among those that the cursor has not passed, and whose messages caused no push event.
+    quiet: BTreeSet<Position>,
+    /// The topic of the queue that had the last turn.
+    turn: Option<TopicName>,
+    /// When the next turns of large topics may begin.
+    resting: BTreeMap<TopicName, Instant>,
+}
 
 /// A command that is being composed.
 struct Step {
     to: PushCursor,
+    queue: Vec<QueuedWithdrawal>,
     events: Vec<Bytes>,
     /// The bytes that its events may still take.
     bytes_left: usize,
     queries: usize,
+    /// The number of recipients in its events.
+    names: usize,
+}
+
+impl Step {
+    const fn new(to: PushCursor, bytes_left: usize) -> Self {
+        Self {
+            to,
+            queue: Vec::new(),
+            events: Vec::new(),
+            bytes_left,
+            queries: 0,
+            names: 0,
+        }
+    }
+
+    const fn is_full(&self) -> bool {
+        self.bytes_left == 0 || self.queries == QUERIES_MAX
+    }
 }
 
 impl Leader<'_> {
@@ -44,7 +93,7 @@ impl Leader<'_> {
         };
         let to = from.clone().unwrap_or(new);
         // After this commit, the push events of all earlier leaders are applied.
-        self.commit_withdrawals(from, to, Vec::new()).await?;
+        self.commit_withdrawals(from, Step::new(to, 0)).await?;
         let pushed = self.group.with_state(|it| it.push_cursor().cloned())?;
         let floor = pushed.round.map_or(pushed.after, |it| it.upto);
         let config = &self.push.config;
@@ -53,27 +102,58 @@ impl Leader<'_> {
         Some(())
     }
 
-    /// Commits the withdrawals for the next pending erasures, if there are any.
+    /// Commits the withdrawals for the next pending erasures, and then some of the queued ones.
     pub(super) async fn withdraw(&mut self) -> Option<()> {
-        let (from, erasures, has_capacity) = self.group.with_state(|state| {
-            let from = state.withdrawal_cursor()?.clone();
+        self.pass_erasures().await?;
+        self.serve_queue().await
+    }
+
+    /// A step that begins at the cursor.
+    fn step(&self) -> Option<Step> {
+        self.group.with_state(|state| {
+            let bytes = usize::from(state.can_emit_events()) * self.push.step_bytes_max();
+            Some(Step::new(state.withdrawal_cursor()?.clone(), bytes))
+        })
+    }
+
+    async fn pass_erasures(&mut self) -> Option<()> {
+        let mut step = self.step()?;
+        let from = step.to.clone();
+        let (erasures, queued) = self.group.with_state(|state| {
             let pending = state.pending_erasures().above(from.after);
             let pending = pending.map(|(at, it)| (at, it.erasure.clone()));
             let erasures = Vec::from_iter(pending.take(ERASURES_MAX.get()));
-            Some((from, erasures, state.can_emit_events()))
-        })?;
-        let mut step = Step {
-            to: from.clone(),
-            events: Vec::new(),
-            bytes_left: usize::from(has_capacity) * self.push.step_bytes_max(),
-            queries: 0,
-        };
+            (erasures, state.queued_withdrawals())
+        });
+        self.withdrawing.quiet.retain(|at| *at > from.after);
+        self.find_quiet(&erasures).await;
+        let has_queue = self.push.control.allows(Version::QUEUED_WITHDRAWALS);
         for (at, erasure) in erasures {
             match erasure {
                 Erasure::Sender(user) => self.sent.as_mut()?.forget(&user),
-                Erasure::Message(topic, position) if self.is_pushed(&topic) => {
-                    let added = self.add_withdrawal(&mut step, at, &topic, position).await;
-                    if added.is_none() {
+                Erasure::Message(..) if self.withdrawing.quiet.contains(&at) => {
+                    magpie_failpoint::case!("a quiet message needs no withdrawal");
+                }
+                Erasure::Message(topic, position) if self.may_be_pushed(&topic, position) => {
+                    let done = step.to.round.take().map(|it| it.client);
+                    let mut done = done.unwrap_or_else(|| ClientId(Text::default()));
+                    let has_room = has_queue && queued + step.queue.len() < QUEUED_WITHDRAWALS_MAX;
+                    if has_room && self.may_be_large(&topic, position) {
+                        let (from, to) = (None, Some(done));
+                        step.queue.push(QueuedWithdrawal {
+                            topic,
+                            position,
+                            from,
+                            to,
+                        });
+                    } else if !self.add_all(&mut step, &topic, position, &mut done).await {
+                        let (upto, client) = (at, done);
+                        let has_begun = !client.0.is_empty();
+                        step.to.round = has_begun.then_some(OpenRound {
+                            upto,
+                            topic,
+                            client,
+                        });
                         break;
                     }
                 }
@@ -87,56 +167,180 @@ impl Leader<'_> {
         if step.to == from {
             return Some(());
         }
-        self.commit_withdrawals(Some(from), step.to, step.events)
-            .await
+        self.commit_withdrawals(Some(from), step).await
+    }
+
+    /// Gives turns to the topics of the queue. In each, the oldest message gets one page of recipients.
+    async fn serve_queue(&mut self) -> Option<()> {
+        let (mut step, now) = (self.step()?, Instant::now());
+        self.withdrawing.resting.retain(|_, until| *until > now);
+        // Each message changes at most once in a command.
+        let mut last: Option<(TopicName, Position)> = None;
+        while !step.is_full() {
+            let Withdrawing { turn, resting, .. } = &self.withdrawing;
+            let next = self.group.with_state(|state| {
+                let same = last.take().and_then(|it| {
+                    state
+                        .next_queued_withdrawal(Some(it.clone()))
+                        .filter(|next| next.topic == it.0)
+                });
+                same.or_else(|| {
+                    state.next_queued_withdrawal(turn.clone().map(|it| (it, Position(u64::MAX))))
+                })
+            });
+            let is_resting = next
+                .as_ref()
+                .is_some_and(|it| resting.contains_key(&it.topic));
+            self.withdrawing.turn = next.as_ref().map(|it| it.topic.clone());
+            let Some(OpenRound {
+                upto: position,
+                topic,
+                client,
+            }) = next
+            else {
+                break;
+            };
+            if is_resting {
+                continue;
+            }
+            let (mut done, names) = (client.clone(), step.names);
+            let is_complete = self.add_page(&mut step, &topic, position, &mut done).await;
+            if step.names - names > NAMES_FEW.get() {
+                magpie_failpoint::case!("a large withdrawal rests");
+                self.withdrawing.resting.insert(topic.clone(), now + REST);
+            } else if is_complete == Some(true) {
+                last = Some((topic.clone(), position));
+            }
+            if is_complete == Some(true) || done != client {
+                let (from, to) = (
+                    Some(client),
+                    Some(done).filter(|_| is_complete != Some(true)),
+                );
+                step.queue.push(QueuedWithdrawal {
+                    topic,
+                    position,
+                    from,
+                    to,
+                });
+            }
+            if is_complete.is_none() {
+                break;
+            }
+        }
+        if step.queue.is_empty() {
+            return Some(());
+        }
+        self.commit_withdrawals(Some(step.to.clone()), step).await
     }
 
     /// After a split, a partition also has the erasures of topics that are now in others.
-    fn is_pushed(&self, topic: &TopicName) -> bool {
-        matches(&self.push.filters, topic) && self.push.partitions.of_topic(topic) == self.partition
+    fn may_be_pushed(&self, topic: &TopicName, position: Position) -> bool {
+        let events = || self.sent.as_ref()?.covering(topic, position);
+        matches(&self.push.filters, topic)
+            && self.push.partitions.of_topic(topic) == self.partition
+            && events().is_none_or(|mut it| it.next().is_some())
     }
 
-    /// Adds the remaining events for the message at `position`, whose erasure is at `at`. Returns
-    /// `None` if a later command must continue from the step's cursor.
-    async fn add_withdrawal(
+    fn may_be_large(&self, topic: &TopicName, position: Position) -> bool {
+        match self
+            .sent
+            .as_ref()
+            .and_then(|it| it.covering(topic, position))
+        {
+            Some(events) => events.map(|it| it.names.len()).sum::<usize>() > NAMES_FEW.get(),
+            None => !matches(&self.push.broadcast_filters, topic),
+        }
+    }
+
+    /// Looks up the messages of new erasures. History keeps an erased one until it rewrites that file.
+    async fn find_quiet(&mut self, erasures: &[(Position, Erasure)]) {
+        let new = erasures
+            .iter()
+            .filter(|it| it.0 > self.withdrawing.examined);
+        let selection = |(at, erasure): &(Position, Erasure)| match erasure {
+            Erasure::Message(topic, position) if self.may_be_pushed(topic, *position) => {
+                let selection = HistorySelection {
+                    above: Position(position.0.saturating_sub(1)),
+                    upto: *position,
+                    is_newest_first: true,
+                    only_quiet: true,
+                    accepts_awaited: true,
+                    ..HistorySelection::for_erasure(topic, 1)
+                };
+                Some((*at, selection))
+            }
+            _ => None,
+        };
+        let (ats, selections): (Vec<_>, Vec<_>) = new.filter_map(selection).unzip();
+        let Some(last) = ats.last().filter(|_| self.push.config.settings.get().chats) else {
+            return;
+        };
+        self.withdrawing.examined = *last;
+        let reading =
+            (self.push.history).read_at(self.partition, self.group.applied(), &selections);
+        if let Ok(Ok(pages)) = tokio::time::timeout(QUIET_WITHIN, reading).await {
+            let quiet = ats.into_iter().zip(pages).filter(|it| it.1.quiet.is_some());
+            self.withdrawing.quiet.extend(quiet.map(|it| it.0));
+        }
+    }
+
+    /// Adds pages while the step has room. Returns whether the withdrawal is complete.
+    async fn add_all(
         &self,
         step: &mut Step,
-        at: Position,
         topic: &TopicName,
         position: Position,
-    ) -> Option<()> {
-        let id = MessageId::new(self.partition.0, position.0, self.push.control.mark());
-        let by_membership = matches(&self.push.member_filters, topic);
+        done: &mut ClientId,
+    ) -> bool {
         loop {
-            let after = step.to.round.as_ref().map_or("", |it| it.client.0.as_str());
-            let (names, is_complete) = match self.sent.as_ref()?.recipients(topic, position, after)
-            {
-                Some(names) => (names, true),
-                None if step.queries == QUERIES_MAX || step.bytes_left == 0 => return None,
-                None => {
-                    step.queries += 1;
-                    self.all_recipients(topic, by_membership, after).await?
-                }
-            };
-            let mut rest = &names[..];
-            while !rest.is_empty() {
-                if step.bytes_left == 0 {
-                    return None;
-                }
-                let (payload, count) = event::withdrawal(topic, id, by_membership, rest);
-                step.to.round = Some(OpenRound {
-                    upto: at,
-                    topic: topic.clone(),
-                    client: ClientId(Text::try_from(rest[count - 1].0.as_str()).ok()?),
-                });
-                step.bytes_left = step.bytes_left.saturating_sub(payload.len());
-                step.events.push(payload);
-                rest = &rest[count..];
-            }
-            if is_complete {
-                return Some(());
+            match self.add_page(step, topic, position, done).await {
+                Some(false) => {}
+                outcome => return outcome.is_some(),
             }
         }
+    }
+
+    /// Adds the events for the next recipients after `done`, and advances that. Returns whether they
+    /// were the last, or `None` if a later command must continue.
+    async fn add_page(
+        &self,
+        step: &mut Step,
+        topic: &TopicName,
+        position: Position,
+        done: &mut ClientId,
+    ) -> Option<bool> {
+        if self.push.partitions.of_topic(topic) != self.partition {
+            // A split has copied the queue.
+            return Some(true);
+        }
+        let id = MessageId::new(self.partition.0, position.0, self.push.control.mark());
+        let by_membership = matches(&self.push.member_filters, topic);
+        let is_broadcast = matches(&self.push.broadcast_filters, topic);
+        let (names, is_complete) = match self.sent.as_ref()?.recipients(topic, position, &done.0) {
+            Some(names) => (names, true),
+            None if is_broadcast => (Vec::new(), true),
+            None if step.is_full() => return None,
+            None => {
+                step.queries += 1;
+                self.all_recipients(topic, by_membership, &done.0).await?
+            }
+        };
+        let (mut rest, mut owes_broadcast) = (&names[..], is_broadcast && done.0.is_empty());
+        while owes_broadcast || !rest.is_empty() {
+            if step.bytes_left == 0 {
+                return None;
+            }
+            let kind = (by_membership, std::mem::take(&mut owes_broadcast));
+            let (payload, count) = event::withdrawal(topic, id, kind, rest);
+            if let Some((last, _)) = rest[..count].last() {
+                *done = ClientId(Text::try_from(last.as_str()).ok()?);
+            }
+            step.bytes_left = step.bytes_left.saturating_sub(payload.len());
+            step.events.push(payload);
+            step.names += count;
+            rest = &rest[count..];
+        }
+        Some(is_complete)
     }
 
     /// The next page of a topic's recipients, and whether it is the last.
@@ -154,22 +358,28 @@ impl Leader<'_> {
         Some((names.collect(), page.next.message > 0))
     }
 
-    /// Returns `None` unless the cursor has moved to `to`.
+    /// Returns `None` unless the cursor has moved to the step's.
     async fn commit_withdrawals(
         &self,
         from: Option<PushCursor>,
-        to: PushCursor,
-        events: Vec<Bytes>,
+        Step {
+            to, queue, events, ..
+        }: Step,
     ) -> Option<()> {
         let group = self.group.clone();
         let count = events.len() as u64;
-        let step = PushStep {
+        let step = Box::new(PushStep {
             from,
             to: Some(to.clone()),
             events,
+        });
+        let command = if queue.is_empty() {
+            PartitionCommand::Withdraw(step)
+        } else {
+            PartitionCommand::WithdrawQueued { step, queue }
         };
         uncancelled(async move {
-            propose(&group, &PartitionCommand::Withdraw(Box::new(step))).await?;
+            propose(&group, &command).await?;
             let has_moved = |it: &PartitionState| it.withdrawal_cursor() == Some(&to);
             group.with_state(has_moved).then_some(())?;
             magpie_metrics::PUSH_WITHDRAWALS_TOTAL.increment(count);

@@ -8,7 +8,12 @@ impl Config {
     /// The filters of all push events.
     pub fn all_push_filters(&self) -> Vec<String> {
         let settings = self.settings.get();
-        [&settings.push_filters[..], &settings.member_push_filters].concat()
+        [
+            &settings.push_filters[..],
+            &settings.member_push_filters,
+            &settings.broadcast_push_filters,
+        ]
+        .concat()
     }
 }
 
@@ -18,6 +23,7 @@ pub(super) fn check(config: &Config, mut problem: impl FnMut(&'static str, &str)
     for (key, filters) in [
         ("push_filters", &settings.push_filters),
         ("member_push_filters", &settings.member_push_filters),
+        ("broadcast_push_filters", &settings.broadcast_push_filters),
     ] {
         if filters.len() > 64 {
             problem(key, "has more than 64 filters: use wildcards");

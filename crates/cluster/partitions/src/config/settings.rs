@@ -164,6 +164,11 @@ magpie_config::settings! {
         #[serde(deserialize_with = "magpie_config::list")]
         #[setting(ClusterWide, visibility = Public)]
         pub member_push_filters: Vec<String> = Vec::new(),
+        /// Topic filters of public channels. Such a topic gets one push event with `"broadcast": true`, which names only the mentioned members.
+        /// It takes precedence over `push_filters` and `member_push_filters`.
+        #[serde(deserialize_with = "magpie_config::list")]
+        #[setting(ClusterWide, visibility = Public)]
+        pub broadcast_push_filters: Vec<String> = Vec::new(),
         /// Enables read markers and chat lists, reserves `$chats/`, and gives the user property `magpie-quiet` its meaning.
         #[setting(ClusterWide)]
         pub chats: bool = false,

@@ -195,6 +195,14 @@ pub enum PartitionCommand {
     /// Publishes withdrawals of push events, and moves their
     /// [cursor](super::PartitionState::withdrawal_cursor).
     Withdraw(Box<PushStep>),
+    /// As [`Withdraw`](Self::Withdraw), with changes of the queued withdrawals. It has no effect
+    /// unless all of them are still at their `from`. Since data format 9.
+    WithdrawQueued {
+        /// The cursor and the events.
+        step: Box<PushStep>,
+        /// The changes.
+        queue: Vec<super::QueuedWithdrawal>,
+    },
     /// Makes each replica compute a [digest](super::PartitionState::digest) of one part of its rows, so that the replicas can be compared.
     ComputeDigest {
         /// The part, counted from 0.
@@ -303,6 +311,7 @@ layout! {
         40 => Push(step),
         41 => Withdraw(step),
         42 => PushPreviews { step, events },
+        43 => WithdrawQueued { step, queue },
         50 => FlagLoss { topics },
         51 => FlagReaders { targets, upto },
         60 => History(command),

@@ -134,6 +134,7 @@ impl PartitionState {
             | Table::MEMBER_PARTITIONS
             | Table::SESSION_PARTITIONS
             | Table::ERASED_CHAT
+            | Table::CLOSING_GROUP
             | Table::DIRECTORY => self.topic_memberships.value(*table, key),
             Table::HISTORY => self.history.value(),
             Table::HISTORY_USERS => self.history_quota.value(key),
@@ -199,6 +200,7 @@ impl PartitionState {
             | Table::MEMBER_PARTITIONS
             | Table::SESSION_PARTITIONS
             | Table::ERASED_CHAT
+            | Table::CLOSING_GROUP
             | Table::DIRECTORY => self.topic_memberships.load(table, key, value),
             Table::HISTORY => self.history.load(value),
             Table::HISTORY_USERS => self.history_quota.load(key, value),

@@ -194,11 +194,13 @@ impl<'a> Archived<'a> {
             .is_some_and(|it| it.is_quiet())
     }
 
-    /// Whether it mentions this user.
+    /// Whether it mentions this user; `None` if it has no mention at all.
     #[must_use]
-    pub fn mentions(&self, user: &str) -> bool {
-        self.properties_with(MENTION_PROPERTY)
-            .is_some_and(|it| it.mentions().any(|name| name.as_str() == user))
+    pub fn mentions(&self, user: &str) -> Option<bool> {
+        let properties = self.properties_with(MENTION_PROPERTY)?;
+        let mut names = properties.mentions().peekable();
+        names.peek()?;
+        Some(names.any(|name| name.as_str() == user))
     }
 
     /// False if it is certainly neither quiet, nor an edit or a delete, even an unverified one.

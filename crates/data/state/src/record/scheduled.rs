@@ -31,7 +31,7 @@ pub enum ScheduleRecord {
         /// The message, with its real topic.
         publish: Publish,
         /// A revocation list that names one of these drops the message.
-        certificates: CertificateIds,
+        certificates: CertificateChain,
     },
     /// Removes the message that was added at a position. It is [refused](crate::partition::Outcome::refused) if there is none.
     Cancel(Position),
@@ -51,8 +51,8 @@ pub enum ScheduleRecord {
     },
 }
 
-/// The ids by which a revocation list can name the certificates that a client has presented.
-pub type CertificateIds = Box<[[u8; 32]]>;
+/// A client's verified certificate chain, in the encoding of the crate `tls`. It is empty without a certificate.
+pub type CertificateChain = Box<[u8]>;
 
 /// The source of a publisher's permission, as far as it can be checked without the publisher's credentials.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

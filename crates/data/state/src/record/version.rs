@@ -84,6 +84,7 @@ impl Record {
                     Version::newest_of(change.options, of_options).max(Version::MEMBERSHIPS)
                 }
                 Membership::ErasedChats { user: _, chats: _, is_pending: _ } => Version::ERASURE_NOTICES,
+                Membership::Close { filter: _, upto: _, is_pending: _ } => Version::GROUP_CLOSING,
                 Membership::Mark { user: _, chat: _, read: _, muted_until_ms: _ } => Version::CHATS,
                 Membership::Clear { user: _, chat: _, upto: _ } => Version::CLEARED_CHATS,
                 Membership::Request { request: MembershipRequest { change: _, condition: _, data: _ }, start: _, based_on: _, limits: _, registered: _ }

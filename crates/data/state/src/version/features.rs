@@ -207,7 +207,7 @@ impl Version {
     pub const EMPTIED_MEMBERS: Self = Self(9);
     /// Revocations of tokens end with `auth.jwt_lifetime_max`, can be lifted, and number a million.
     pub const REVOCATION_ENDS: Self = Self(9);
-    /// A scheduled message records the ids of its client's certificates.
+    /// A scheduled message records its client's certificate chain.
     pub const SCHEDULED_CERTIFICATES: Self = Self(9);
     /// A session that loses queued messages has a flag, until its client has learned of the loss.
     pub const LOSS_FLAGS: Self = Self(9);
@@ -229,4 +229,10 @@ impl Version {
     pub const SINK_TEMPLATES: Self = Self(9);
     /// A publisher can ask for an event whenever a subscriber acknowledges its message.
     pub const RECEIPTS: Self = Self(9);
+    /// Every replica can outline history for a timeline.
+    pub const TIMELINES: Self = Self(9);
+    /// The members of a group can be counted, and be removed by one record.
+    pub const GROUP_CLOSING: Self = Self(9);
+    /// A withdrawal with many recipients waits in a queue, so that other erasures pass it.
+    pub const QUEUED_WITHDRAWALS: Self = Self(9);
 }

@@ -17,7 +17,7 @@ use crate::ticket::Subject;
 use crate::violation::Violation;
 use crate::{
     CAUGHT_UP_TOPIC, CloseCause, LIVE_TOPIC, Note, Output, Subscription, Ticket, chat_topic,
-    history_topic,
+    history_topic, timeline_topic,
 };
 
 /// The User Property by which a SUBSCRIBE asks its share groups to keep the messages of each topic in order.
@@ -149,7 +149,9 @@ impl Established {
                     continue;
                 }
             }
-            let request = if self.reserves_history && history_topic(filter.as_str()).is_some() {
+            let request = if self.reserves_history && history_topic(filter.as_str()).is_some()
+                || self.reserves_chats && timeline_topic(filter.as_str()).is_some()
+            {
                 Err(ReasonCode::granted(QoS::AtMostOnce))
             } else if self.reserves_history && filter.as_str() == LIVE_TOPIC {
                 self.terms.wants_live = true;

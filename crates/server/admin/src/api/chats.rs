@@ -1,4 +1,4 @@
-//! `/users/{name}/chats` and `/unread`: a user's chat list, read markers, mutes and private texts,
+//! `/users/{name}/chats`, `/users/{name}/timeline` and `/unread`: a user's chat list, timeline, read markers, mutes and private texts,
 //! and the unread counts of many users.
 
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use magpie_access::Scope::Backend;
 pub use magpie_broker::chats::Chat;
-use magpie_broker::chats::{ChatQuery, MarkRequest, Unread};
+use magpie_broker::chats::{ChatQuery, MarkRequest, TimelineQuery, Unread, parse_filter};
 use magpie_broker::history::Code;
 use magpie_codec::{Text, TopicName};
 use magpie_state::ClientId;
@@ -33,6 +33,13 @@ pub(super) fn routes() -> Vec<Route> {
             .doc("listChats", "List the chats of a user, each with its newest message and its unread count")
             .parameter("name", NAME)
             .response_of::<schema::ChatList>(200, "One page, the latest activity first.")
+            .response(409, NOT_ENABLED),
+        Route::get("/users/{name}/timeline", timeline)
+            .scopes(&[Backend])
+            .with_query()
+            .doc("readTimeline", "Read the history of a user's chats, merged by time")
+            .parameter("name", NAME)
+            .response_of::<schema::Timeline>(200, "One page, the newest message first.")
             .response(409, NOT_ENABLED),
         Route::put("/users/{name}/chats/{topic}", mark)
             .scopes(&[Backend])
@@ -64,6 +71,24 @@ pub struct Params {
     pub after: Option<String>,
     /// The `sync` of an earlier list. Only the chats that have changed since then get a row. Repeat it for each page.
     pub since: Option<String>,
+    /// Only the chats whose topics match this topic filter. Repeat it for each page, and with `since`.
+    pub filter: Option<String>,
+}
+
+/// The query of a user's timeline.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+struct TimelineParams {
+    /// Only the chats whose topics match this topic filter. Repeat it for each page.
+    filter: Option<String>,
+    /// The most messages to return: 1 to 1000, by default 50.
+    limit: Option<u32>,
+    /// The `next` of the previous page.
+    before: Option<String>,
+    /// Leaves out quiet messages, such as reactions, but no edits or deletes. Repeat it for each page.
+    #[serde(default)]
+    without_quiet: bool,
 }
 
 /// A change of a marker. It needs at least one field.
@@ -101,6 +126,8 @@ struct UnreadQuery {
     /// User names.
     #[cfg_attr(test, schemars(length(max = UNREAD_USERS_MAX)))]
     users: Vec<String>,
+    /// Counts only in the chats whose topics match this topic filter.
+    filter: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -122,15 +149,32 @@ async fn list(
         count_max,
         after,
         since,
+        filter,
     } = params;
     let query = ChatQuery {
         limit,
         count_max,
         after,
         since,
+        filter: parse_filter(filter)?,
     };
     let chats = state.node()?.chats().list(&user(name)?, &query).await;
     Ok(Json(chats?).into_response())
+}
+
+async fn timeline(
+    State(state): State<SharedState>,
+    Path(name): Path<String>,
+    Query(params): Query<TimelineParams>,
+) -> Result<Response, ApiError> {
+    let query = TimelineQuery {
+        filter: parse_filter(params.filter)?,
+        limit: params.limit,
+        before: params.before,
+        without_quiet: params.without_quiet,
+    };
+    let page = state.node()?.chats().timeline(&user(name)?, &query).await;
+    Ok(Json(page?).into_response())
 }
 
 async fn mark(
@@ -171,7 +215,7 @@ async fn mark(
 
 async fn unread(
     State(state): State<SharedState>,
-    Body(UnreadQuery { users }): Body<UnreadQuery>,
+    Body(UnreadQuery { users, filter }): Body<UnreadQuery>,
 ) -> Result<Response, ApiError> {
     if users.len() > UNREAD_USERS_MAX {
         let error = format!("send at most {UNREAD_USERS_MAX} users in one request");
@@ -180,7 +224,11 @@ async fn unread(
     let users = users.into_iter().enumerate();
     let users = users.map(|(at, name)| user(name).map_err(|it| it.field(format!("users[{at}]"))));
     let users = users.collect::<Result<_, _>>()?;
-    let sums = state.node()?.chats().unread(users).await?;
+    let sums = state
+        .node()?
+        .chats()
+        .unread(users, parse_filter(filter)?)
+        .await?;
     let users = sums.iter().map(|(user, sum)| (user.as_str(), *sum));
     let users = users.collect();
     Ok(Json(UnreadCounts { users }).into_response())
@@ -263,6 +311,31 @@ mod schema {
         /// `latest` is then the id of no message, and `upto` is null. Otherwise absent.
         #[cfg_attr(test, schemars(default, skip_serializing_if = "std::ops::Not::not"))]
         gap: bool,
+    }
+
+    /// A page of a user's timeline.
+    #[cfg_attr(test, derive(schemars::JsonSchema))]
+    pub(super) struct Timeline {
+        /// The messages, the newest first. A page ends at about 1 MiB, or after many messages that are left out. So there may be fewer than the limit, or none, although more follow.
+        messages: Vec<TimelineMessage>,
+        /// The `before` for the next page; null on the last page.
+        next: Option<String>,
+        /// The history of all its topics is complete from this time on, as Unix time in milliseconds.
+        complete_from_ms: u64,
+        /// Whether messages may be missing, because the page crosses a range that a restore or damage has lost.
+        gap: bool,
+        /// Up to ten memberships that overlap the filter, but are not included because they have a wildcard. It is absent if there are none.
+        #[cfg_attr(test, schemars(default, skip_serializing_if = "Vec::is_empty"))]
+        left_out: Vec<String>,
+    }
+
+    /// A message from history, with its topic.
+    #[cfg_attr(test, derive(schemars::JsonSchema))]
+    struct TimelineMessage {
+        /// The topic.
+        topic: String,
+        #[cfg_attr(test, schemars(flatten))]
+        message: HistoryMessage,
     }
 
     /// The unread messages of users.

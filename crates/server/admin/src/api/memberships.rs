@@ -1,10 +1,12 @@
 //! `/memberships` and `/users/{name}/memberships`: the groups of users. A group is a topic filter.
 
+mod groups;
 mod lists;
 
 use std::collections::HashSet;
 use std::time::Duration;
 
+pub use groups::{ClosedGroup, GroupParams, MemberCount};
 pub use lists::MembersParams;
 
 use axum::extract::State;
@@ -77,12 +79,28 @@ pub(super) fn routes() -> Vec<Route> {
             .with_query()
             .doc("listMemberships", "List the members of a group")
             .response(200, "One page, ordered by user name."),
+        Route::get("/memberships/count", groups::count)
+            .scopes(&[Read, Backend])
+            .with_query()
+            .doc("countMemberships", "Count the members of a group")
+            .response(200, "The number of its memberships.")
+            .response(409, CLUSTER_REFUSES),
+        Route::delete("/memberships", groups::close)
+            .scopes(&[Backend])
+            .audited("membership.close")
+            .with_query()
+            .doc("closeGroup", "Remove all members of a group. Its history stays, and later members can join.")
+            .response_of::<ClosedGroup>(200, "The memberships have ended for all devices.")
+            .response_of::<ClosedGroup>(202, "The cluster continues to remove the members, also if nodes fail. Repeat the request to wait for the end.")
+            .response(409, CLUSTER_REFUSES)
+            .response(503, UNCONFIRMED),
     ]
 }
 
 /// A user's membership of a group.
 #[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(test, schemars(rename = "MembershipInfo"))]
 pub struct Membership {
     /// The user name.
     pub user: String,
@@ -338,13 +356,7 @@ async fn apply(
         protection::check_new_memberships(state).await?;
     }
     let outcomes = cluster.memberships.change(changes, CONFIRMED_WITHIN).await;
-    let outcomes = outcomes.map_err(|error| match error {
-        magpie_cluster::Error::Refused(_) | magpie_cluster::Error::Unavailable(_) => error.into(),
-        error => {
-            magpie_metrics::MEMBERSHIP_REQUESTS_UNCONFIRMED_TOTAL.increment(1);
-            ApiError::unavailable(&format!("{error}; repeat the request"))
-        }
-    })?;
+    let outcomes = outcomes.map_err(unconfirmed)?;
     let mut report = MembershipReport {
         warning: warning(state, changes)?,
         ..MembershipReport::default()
@@ -380,6 +392,16 @@ async fn apply(
     magpie_metrics::MEMBERSHIP_CHANGES_TOTAL.increment(report.changed as u64);
     magpie_metrics::MEMBERSHIPS_REFUSED_TOTAL.increment(report.refused.len() as u64);
     Ok(report)
+}
+
+fn unconfirmed(error: magpie_cluster::Error) -> ApiError {
+    match error {
+        magpie_cluster::Error::Refused(_) | magpie_cluster::Error::Unavailable(_) => error.into(),
+        error => {
+            magpie_metrics::MEMBERSHIP_REQUESTS_UNCONFIRMED_TOTAL.increment(1);
+            ApiError::unavailable(&format!("{error}; repeat the request"))
+        }
+    }
 }
 
 /// Warns if the cluster's ACL lets a user whom no rule names read one of the groups.

@@ -5,11 +5,11 @@ pub(crate) mod memberships;
 pub(crate) mod watches;
 
 use magpie_cluster::HistoryWindow;
-use magpie_codec::{Text, TopicName};
+use magpie_codec::{Text, TopicFilter, TopicName};
 
 use super::ChatQuery;
 use super::auth::without_cleared;
-use super::list::is_silenced;
+use super::list::{is_silenced, selects};
 use super::markers::require_receipts;
 use super::request::{Candidates, ChatRequest};
 use crate::connection::requester::Requester;
@@ -22,13 +22,7 @@ impl Requester<'_> {
         chat: &str,
         payload: &[u8],
     ) -> Result<ChatRequest, Failure> {
-        let anonymous = || {
-            Failure::new(
-                Code::NotAuthorized,
-                "chats are only for clients with an authenticated user name",
-            )
-        };
-        let user = self.permissions.username().cloned().ok_or_else(anonymous)?;
+        let user = self.user()?;
         self.session.listen_to_chats();
         let permissions = &*self.permissions;
         let (policy, subject) = (self.node.access.policy(), &permissions.identity().subject);
@@ -38,13 +32,9 @@ impl Requester<'_> {
         }
         let candidates = |user: &Text, query: &ChatQuery| {
             let page = self.node.chats.known_page(user, query);
-            let memberships = permissions.memberships().into_iter();
             let mut topics: Vec<TopicName> = match &page {
                 Some(page) => page.topics().cloned().collect(),
-                None => memberships
-                    .flat_map(|it| it.subscriptions())
-                    .filter_map(|(filter, _)| filter.as_str().try_into().ok())
-                    .collect(),
+                None => self.chats(query.filter.as_ref()).collect(),
             };
             topics.retain(|it| !is_denied(it.as_str()));
             topics.sort_unstable();
@@ -58,6 +48,40 @@ impl Requester<'_> {
         };
         let packet_bytes_max = self.session.packet_bytes_max().unwrap_or(u32::MAX);
         ChatRequest::parse(chat, payload, user, packet_bytes_max as usize, candidates)
+    }
+
+    /// `rest` is what follows `$timeline/`.
+    pub(crate) fn parse_timeline_request(
+        &self,
+        rest: &str,
+        payload: &[u8],
+    ) -> Result<ChatRequest, Failure> {
+        let (policy, subject) = (
+            self.node.access.policy(),
+            &self.permissions.identity().subject,
+        );
+        ChatRequest::parse_timeline(rest, payload, self.user()?, |filter| {
+            let visible = self
+                .chats(filter)
+                .filter(|it| !policy.hides(subject, it.as_str()));
+            let mut topics = Vec::from_iter(visible);
+            topics.sort_unstable();
+            topics
+        })
+    }
+
+    fn user(&self) -> Result<Text, Failure> {
+        let error = "chats are only for clients with an authenticated user name";
+        let user = self.permissions.username().cloned();
+        user.ok_or_else(|| Failure::new(Code::NotAuthorized, error))
+    }
+
+    /// The chats that the connection knows, and that `filter` selects.
+    fn chats(&self, filter: Option<&TopicFilter>) -> impl Iterator<Item = TopicName> {
+        let memberships = self.permissions.memberships().into_iter();
+        let filters = memberships.flat_map(|it| it.subscriptions()).map(|it| it.0);
+        let selected = filters.filter(move |it| selects(filter, it.as_str()));
+        selected.filter_map(|it| it.as_str().try_into().ok())
     }
 
     fn may_watch(&self, chat: &TopicName) -> Result<(), Failure> {

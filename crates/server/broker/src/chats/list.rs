@@ -10,6 +10,7 @@ mod messages;
 mod order;
 mod permit;
 mod sync;
+mod timeline;
 mod unread;
 
 use std::cmp::Reverse;
@@ -19,7 +20,7 @@ use std::sync::Arc;
 use futures::future::try_join_all;
 use magpie_access::Policy;
 use magpie_cluster::{HISTORY_SELECTIONS_MAX, HistorySelection, HistoryWindow};
-use magpie_codec::{Text, TopicName};
+use magpie_codec::{Text, TopicFilter, TopicName};
 use magpie_state::{PartitionId, Position, TopicMembership};
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +30,7 @@ pub(super) use self::order::{KnownPage, Orders};
 pub(super) use self::permit::{Permit, is_silenced};
 use self::permit::{subject_of, undenied_windows};
 use self::sync::{Cursor, Digests, SyncPoint};
+pub use self::timeline::{Timeline, TimelineQuery};
 pub use self::unread::Unread;
 use super::{Chats, Marked};
 use crate::chats::auth::without_cleared;
@@ -49,6 +51,24 @@ pub struct ChatQuery {
     pub after: Option<String>,
     /// The `sync` of an earlier list. Only the chats that have changed since then get a row.
     pub since: Option<String>,
+    /// Only the chats whose topics match.
+    pub filter: Option<TopicFilter>,
+}
+
+/// Parses the `filter` of a request about a user's chats.
+///
+/// # Errors
+/// No chat can match it.
+pub fn parse_filter(text: Option<String>) -> Result<Option<TopicFilter>, Failure> {
+    let filter = text
+        .map(|it| TopicMembership::parse_filter(&it))
+        .transpose();
+    filter.map_err(|error| Failure::invalid("filter", error))
+}
+
+/// Whether a request with this `filter` is about a chat.
+pub(super) fn selects(filter: Option<&TopicFilter>, chat: &str) -> bool {
+    filter.is_none_or(|it| it.matches_text(chat))
 }
 
 /// A page of a user's chats.
@@ -216,7 +236,11 @@ impl Chats {
 
     /// The chats of the requested page, if this node remembers their order.
     pub(super) fn known_page(&self, user: &Text, query: &ChatQuery) -> Option<KnownPage> {
-        let cursor = Cursor::parse(query.after.as_deref()?, &self.owner(user)).ok()?;
+        let cursor = Cursor::parse(
+            query.after.as_deref()?,
+            &self.owner(user, query.filter.as_ref()),
+        )
+        .ok()?;
         let after = (cursor.rank, cursor.order?);
         self.orders.page(user, after, query.limit())
     }
@@ -233,7 +257,7 @@ impl Chats {
     ) -> Result<ChatList, Failure> {
         self.require_chats()?;
         let _startup = self.startups.begin();
-        let owner = self.owner(user);
+        let owner = self.owner(user, query.filter.as_ref());
         let cursor = query
             .after
             .as_deref()
@@ -244,7 +268,7 @@ impl Chats {
             .as_deref()
             .map(|it| SyncPoint::parse_since(it, &owner));
         let (since, mut list) = (since.transpose()?, ChatList::default());
-        let (mut point, mut rows) = self.rows(user, known, permit).await?;
+        let (mut point, mut rows) = self.rows(user, query, known, permit).await?;
         // All pages show the logs as the first one did, so no chat moves past the cursor.
         let first = cursor.as_ref().map(|it| &it.first);
         if let Some((first, _)) = first {
@@ -297,9 +321,13 @@ impl Chats {
         Arc::clone(&self.cluster.access.policy().borrow())
     }
 
-    /// Binds a `sync` to its user and its cluster.
-    fn owner(&self, user: &Text) -> String {
-        format!("{}{user}", self.history.id(PartitionId(0), Position::START))
+    /// Binds a `sync` or a cursor to its user, its filter and its cluster.
+    fn owner(&self, user: &Text, filter: Option<&TopicFilter>) -> String {
+        let filter = filter.map(|it| format!("\0{it}")).unwrap_or_default();
+        format!(
+            "{}{user}{filter}",
+            self.history.id(PartitionId(0), Position::START)
+        )
     }
 
     /// Clients of release 0.5.0 do not know `gap`. A `latest` above their cursor makes them request
@@ -317,6 +345,7 @@ impl Chats {
     async fn rows(
         &self,
         user: &Text,
+        query: &ChatQuery,
         known: Option<&KnownPage>,
         permit: impl Fn(&TopicMembership) -> Option<Permit>,
     ) -> Result<(SyncPoint, Vec<Row>), Failure> {
@@ -325,7 +354,9 @@ impl Chats {
         let memberships = self.cluster.memberships.with_changes(user, only).await;
         let (marks, memberships) = memberships.map_err(unavailable)?;
         let (mut digests, mut rows) = (Digests::new(self.cluster.history.rules()), Vec::new());
-        for membership in &memberships {
+        let is_selected =
+            |it: &&TopicMembership| selects(query.filter.as_ref(), it.filter.as_str());
+        for membership in memberships.iter().filter(is_selected) {
             // A membership with a wildcard is no chat.
             let Ok(topic) = TopicName::try_from(membership.filter.as_str()) else {
                 continue;

@@ -1,16 +1,18 @@
-//! The protocol of `$chats/`: its requests, its answers and its notices.
+//! The protocol of `$chats/` and `$timeline/`: its requests, its answers and its notices.
 
 use std::sync::Arc;
 
 use magpie_cluster::{Cluster, HistoryWindow, Mark};
-use magpie_codec::{Message, MessageId, Text, TopicName};
+use magpie_codec::{Message, MessageId, Text, TopicFilter, TopicName};
 use magpie_state::{TextChange, TopicMembership};
 use serde_json::{Map, Value, json};
 
 use super::list::{KnownPage, Permit};
 use super::markers::Readers;
 use super::watches::{Members, Notices};
-use super::{ChatList, ChatQuery, Chats, MarkRequest, Marked};
+use super::{
+    ChatList, ChatQuery, Chats, MarkRequest, Marked, Timeline, TimelineQuery, parse_filter,
+};
 use crate::delivery::history::request::{
     Envelope, common_fields, json, json_bytes, refuse_unknown, require_fit, take, topic_name,
 };
@@ -43,6 +45,12 @@ enum Wanted {
         user: Text,
         query: ChatQuery,
         candidates: Candidates,
+    },
+    Timeline {
+        user: Text,
+        query: TimelineQuery,
+        /// The chats that the connection knows and that no rule hides, in order.
+        topics: Vec<TopicName>,
     },
     Readers {
         user: Text,
@@ -99,6 +107,7 @@ impl ChatRequest {
                 count_max: take(fields, "count_max", "a number of messages")?,
                 after: take(fields, "after", "the next of the previous page")?,
                 since: take(fields, "since", "the sync of an earlier list")?,
+                filter: parse_filter(take(fields, "filter", "a topic filter")?)?,
             };
             (
                 read(Wanted::Chats {
@@ -106,7 +115,7 @@ impl ChatRequest {
                     user,
                     query,
                 }),
-                "a request to $chats/ has limit, count_max, after and since",
+                "a request to $chats/ has filter, limit, count_max, after and since",
             )
         } else if take(fields, "readers", "true or false")? == Some(true) {
             let after = take(fields, "after", "the next of the previous page")?;
@@ -155,6 +164,35 @@ impl ChatRequest {
         refuse_unknown(fields, known)?;
         Ok(request)
     }
+
+    /// `rest` is what follows `$timeline/`.
+    pub(super) fn parse_timeline(
+        rest: &str,
+        payload: &[u8],
+        user: Text,
+        chats: impl FnOnce(Option<&TopicFilter>) -> Vec<TopicName>,
+    ) -> Result<Self, Failure> {
+        let (mut fields, bytes_max) = common_fields(payload)?;
+        if !rest.is_empty() {
+            let error = "publish the request to $timeline/, and select the topics with this field";
+            return Err(Failure::invalid("filter", error));
+        }
+        let query = TimelineQuery {
+            filter: parse_filter(take(&mut fields, "filter", "a topic filter")?)?,
+            limit: take(&mut fields, "limit", "a number of messages")?,
+            before: take(&mut fields, "before", "the next of the previous page")?,
+            without_quiet: take(&mut fields, "without_quiet", "true or false")?.unwrap_or(false),
+        };
+        let known = "a request to $timeline/ has filter, limit, before and without_quiet";
+        refuse_unknown(&fields, known)?;
+        let topics = chats(query.filter.as_ref());
+        let wanted = Wanted::Timeline {
+            user,
+            query,
+            topics,
+        };
+        Ok(Self::Read(ChatRead { wanted, bytes_max }))
+    }
 }
 
 fn take_private(fields: &mut Map<String, Value>) -> Result<TextChange, Failure> {
@@ -170,6 +208,7 @@ impl ChatRead {
     pub(crate) fn topics(&self) -> &[TopicName] {
         match &self.wanted {
             Wanted::Chats { candidates, .. } => &candidates.topics,
+            Wanted::Timeline { topics, .. } => topics,
             Wanted::Readers { chat, .. } => std::slice::from_ref(chat),
             Wanted::Watch(_) | Wanted::Unwatch(_) | Wanted::Typing { .. } => &[],
         }
@@ -222,6 +261,21 @@ impl ChatRead {
                 list.now_ms = Some(chats.cluster.clock.now_ms());
                 envelope.chats(list, bytes)
             }
+            Wanted::Timeline {
+                user,
+                query,
+                topics,
+            } => {
+                let permitted = |it: &TopicMembership| {
+                    let at =
+                        topics.binary_search_by(|topic| topic.as_str().cmp(it.filter.as_str()));
+                    windows.get(at.ok()?).cloned()
+                };
+                let bytes =
+                    bytes_preferred.saturating_sub(json_bytes(&envelope.around(&json!({}))));
+                let page = chats.timeline_within(user, query, bytes, permitted).await?;
+                envelope.timeline(page, bytes_max)
+            }
             Wanted::Watch(chat) => {
                 let (members, later) = chats.watches.watch(chat).await?;
                 notices = Some(later);
@@ -271,6 +325,18 @@ impl Envelope {
                 .for_each(|it| it.omit_payload());
         }
         json(&self.around(&list))
+    }
+
+    /// Omits the payloads of a page that cannot be shortened.
+    fn timeline(&self, mut page: Timeline, bytes_max: usize) -> Vec<u8> {
+        let whole = json(&self.around(&page));
+        if whole.len() <= bytes_max {
+            return whole;
+        }
+        page.messages
+            .iter_mut()
+            .for_each(|it| it.message.omit_payload());
+        json(&self.around(&page))
     }
 
     /// Leaves out the members that do not fit.

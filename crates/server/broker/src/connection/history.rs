@@ -1,4 +1,4 @@
-//! Answers the client's requests to `$history/` and `$chats/`, on this connection only. Neither a request nor its answer is stored or routed.
+//! Answers the client's requests to `$history/`, `$chats/` and `$timeline/`, on this connection only. Neither a request nor its answer is stored or routed.
 //!
 //! Requests run one at a time and in order, beside the connection's other work. Each waits until the packets before it are acknowledged, so it
 //! sees the client's own messages, and a page that follows a SUBSCRIBE leaves no gap before the live messages.
@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use magpie_audit::What;
 use magpie_cluster::HistoryWindow;
 use magpie_codec::{Message, ReasonCode, TopicName};
-use magpie_session::{Answer, Barrier, chat_topic, history_topic};
+use magpie_session::{Answer, Barrier, chat_topic, history_topic, timeline_topic};
 
 use super::Driver;
 use super::requester::Requester;
@@ -236,7 +236,10 @@ impl HistoryRequests {
         let request = match (of_chat, history_topic(topic)) {
             (Some(request), _) => request?.into(),
             (None, Some(topic)) => Admitted::Read(Read::History(Request::parse(topic, payload)?)),
-            (None, None) => client.parse_chat_request("", payload)?.into(),
+            (None, None) => match timeline_topic(topic) {
+                Some(rest) => client.parse_timeline_request(rest, payload)?.into(),
+                None => client.parse_chat_request("", payload)?.into(),
+            },
         };
         if let Admitted::Read(request) = &request {
             // A list may overdraw the bucket, which delays the next request.

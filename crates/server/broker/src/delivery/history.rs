@@ -78,7 +78,7 @@ impl Reader {
         }
     }
 
-    /// Whether `topic` is reserved for requests: `$history/` while a history rule exists, and `$chats/` if chats are enabled. Most topics cost
+    /// Whether `topic` is reserved for requests: `$history/` while a history rule exists, and `$chats/` and `$timeline/` if chats are enabled. Most topics cost
     /// one comparison.
     #[inline]
     #[must_use]
@@ -86,7 +86,9 @@ impl Reader {
         topic.starts_with('$')
             && ((magpie_session::history_topic(topic).is_some()
                 && self.cluster.history.has_rules())
-                || (magpie_session::chat_topic(topic).is_some()
+                || ((magpie_session::chat_topic(topic)
+                    .or_else(|| magpie_session::timeline_topic(topic)))
+                .is_some()
                     && self.cluster.memberships.has_chats()))
     }
 

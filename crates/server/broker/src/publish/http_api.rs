@@ -16,7 +16,10 @@ use magpie_transport::Peer;
 
 use super::check::{Checked, Checker};
 use super::refusal::Refusal;
-use super::{Outgoing, Publisher, Purpose, ack_for_forward, ack_for_submission, scheduled};
+use super::{
+    KEY_PROPERTY, Outgoing, Publisher, Purpose, ack_for_forward, ack_for_submission, key_of,
+    scheduled,
+};
 use crate::chats::publish::{Claim, Editor};
 use crate::delivery::clients::Clients;
 use crate::handle::Handle;
@@ -114,6 +117,22 @@ impl Detail {
         why_not: NotPublished::Unknown,
         is_duplicate: false,
     };
+}
+
+impl Outgoing {
+    /// Gives subscribers the key, as an MQTT publisher does. A retry is compared without it, as in release 0.7.0.
+    fn show_key(&mut self) {
+        let Some(key) = self.key.clone().filter(|_| key_of(&self.message).is_none()) else {
+            return;
+        };
+        self.original = Some(Arc::clone(&self.message));
+        let properties = Arc::make_mut(&mut self.message)
+            .properties
+            .get_or_insert_default();
+        properties
+            .user_properties
+            .push((Text::from_static(KEY_PROPERTY), key));
+    }
 }
 
 /// Publishes messages in order. Returns the result of each.
@@ -234,6 +253,7 @@ async fn prepare(
     if outgoing.key.is_some() && (new.qos == QoS::AtMostOnce || outgoing.is_direct(cluster)) {
         return Err(NotPublished::KeyUnknown);
     }
+    outgoing.show_key();
     if outgoing.message.wants_receipts() || outgoing.has_receipt_property() {
         outgoing.take_receipt_request(cluster, true)?;
     }

@@ -5,27 +5,30 @@
 
 mod backfill;
 mod clearing;
+mod closing;
 mod directory;
 mod erased_chats;
 mod markers;
 mod member_partitions;
 mod page;
 mod private;
+mod rows;
 mod session_partitions;
 mod shards;
 mod users;
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use magpie_codec::Text;
 
 pub use self::backfill::BackfillStep;
 pub(in crate::partition) use self::backfill::rebuild_directories;
+use self::closing::Closing;
 pub use self::directory::Backfill;
 use self::directory::Directory;
 use self::erased_chats::ErasedChats;
 use self::page::Terms;
+use self::rows::unconfirmed_key;
 use self::users::{User, Users};
 use crate::partition::command::answer::{self, Outcome};
 use crate::partition::limits::memory::{Headroom, Weight};
@@ -33,9 +36,8 @@ use crate::partition::limits::weights::Extras;
 use crate::partition::restore::split::Children;
 use crate::partition::sessions::SessionMemory;
 use crate::partition::{Changed, Outbox, PartitionLimits, PartitionState, Sessions, table};
-use crate::wire::{finish, read_position};
 use crate::{
-    DecodeError, Marker, MembershipChange, MembershipLimits, MembershipOptions, MembershipRequest,
+    Marker, MembershipChange, MembershipLimits, MembershipOptions, MembershipRequest,
     MembershipStart, MembershipTexts, NodeIncarnation, Position, Record, Row, TextChange,
     TopicMembership, TopicMembershipRecord, Version,
 };
@@ -49,6 +51,7 @@ pub struct TopicMemberships {
     users: Users,
     directory: Directory,
     erased_chats: ErasedChats,
+    closing: Closing,
     unconfirmed: BTreeMap<Text, Unconfirmed>,
     /// The revision of the newest change.
     revision: Position,
@@ -171,6 +174,15 @@ impl MembershipHandler<'_> {
             } => {
                 let erased = &mut self.table.erased_chats;
                 erased.change(&user, &chats, is_pending, self.changed);
+            }
+            TopicMembershipRecord::Close {
+                filter,
+                upto,
+                is_pending,
+            } => {
+                if !self.table.close(&filter, (upto, is_pending), self.changed) {
+                    outcome.conflicting.push(ordinal);
+                }
             }
             TopicMembershipRecord::Started {
                 client,
@@ -459,6 +471,7 @@ impl TopicMemberships {
             revision,
             confirmed,
             erased_chats,
+            closing,
             // It is rebuilt.
             directory: _,
         } = self;
@@ -479,6 +492,7 @@ impl TopicMemberships {
             }
         }
         erased_chats.split(children);
+        closing.split(children);
         for (user, revisions) in unconfirmed {
             let child = &mut children.of(user).topic_memberships;
             child.unconfirmed.insert(user.clone(), *revisions);
@@ -523,99 +537,6 @@ impl TopicMemberships {
                 *revision > upto
             });
     }
-
-    /// The keys of the rows that each belong to a user, for the users for whose checksum `is_wanted` is true.
-    pub(in crate::partition) fn user_keys(
-        &self,
-        is_wanted: impl Fn(u32) -> bool + Copy,
-    ) -> impl Iterator<Item = Vec<u8>> {
-        let users = self.users.iter().filter(move |it| is_wanted(it.checksum));
-        users
-            .flat_map(User::keys)
-            .chain(self.directory.sessions.keys(is_wanted))
-    }
-
-    /// The keys of the other rows.
-    pub(in crate::partition) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
-        let unconfirmed = self.unconfirmed.keys().map(|user| unconfirmed_key(user));
-        let revisions = (self.revision > Position::START).then(|| unconfirmed_key(""));
-        let directory = self.directory.members.keys().chain(self.directory.key());
-        unconfirmed
-            .chain(revisions)
-            .chain(directory)
-            .chain(self.erased_chats.keys())
-    }
-
-    pub(in crate::partition) fn value(&self, table: u8, key: &[u8]) -> Option<Vec<u8>> {
-        match table {
-            table::TOPIC_MEMBERSHIP => self.users.membership_value(key),
-            table::MEMBERSHIP_PAGE => self.users.page_value(key),
-            table::MEMBER_PARTITIONS => self.directory.members.value(key),
-            table::SESSION_PARTITIONS => self.directory.sessions.value(key),
-            table::DIRECTORY => self.directory.value(),
-            table::ERASED_CHAT => self.erased_chats.value(key),
-            _ => self.unconfirmed_value(key),
-        }
-    }
-
-    pub(in crate::partition) fn load(
-        &mut self,
-        table: u8,
-        key: Bytes,
-        value: Bytes,
-    ) -> Result<(), DecodeError> {
-        match table {
-            table::TOPIC_MEMBERSHIP => self.users.load_membership(key, value),
-            table::MEMBERSHIP_PAGE => self.users.load_page(key, value.into()),
-            table::MEMBER_PARTITIONS => self.directory.members.load(&key, &value),
-            table::SESSION_PARTITIONS => self.directory.sessions.load(key, value),
-            table::DIRECTORY => self.directory.load(value),
-            table::ERASED_CHAT => self.erased_chats.load(key),
-            _ => self.load_unconfirmed(key, value),
-        }
-    }
-
-    /// Leaves the index by filter to [`build_index`](Self::build_index). The table must be empty.
-    pub(in crate::partition) fn defer_index(&mut self) {
-        self.users.defer_index();
-    }
-
-    pub(in crate::partition) fn build_index(&mut self) {
-        self.users.build_index();
-    }
-
-    /// The row without a user name holds the partition's two revisions.
-    fn unconfirmed_value(&self, key: &[u8]) -> Option<Vec<u8>> {
-        let revisions = match std::str::from_utf8(key).ok()? {
-            "" if self.revision > Position::START => vec![self.revision, self.confirmed],
-            user => match self.unconfirmed.get(user)? {
-                it if it.overtaking == it.revision => vec![it.revision],
-                it => vec![it.revision, it.overtaking],
-            },
-        };
-        Some(revisions.iter().flat_map(|it| it.0.to_le_bytes()).collect())
-    }
-
-    fn load_unconfirmed(&mut self, key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
-        let revision = read_position(&mut value)?;
-        if key.is_empty() {
-            (self.revision, self.confirmed) = (revision, read_position(&mut value)?);
-        } else {
-            let user = Text::try_from(key)
-                .map_err(|_| DecodeError::new("user name", "not an MQTT string"))?;
-            let overtaking = if value.is_empty() {
-                revision
-            } else {
-                read_position(&mut value)?
-            };
-            let revisions = Unconfirmed {
-                revision,
-                overtaking,
-            };
-            self.unconfirmed.insert(user.compact(), revisions);
-        }
-        finish(&value, "membership revision")
-    }
 }
 
 /// Lists a record in the outcome, unless it has changed a membership.
@@ -629,8 +550,4 @@ fn report(result: Result<bool, Rejection>, ordinal: u32, outcome: &mut Outcome) 
         Err(Rejection::MemoryFull) => outcome.rejected.push(memory_full),
         Err(Rejection::Retry) => outcome.conflicting.push(ordinal),
     }
-}
-
-fn unconfirmed_key(user: &str) -> Vec<u8> {
-    [&[table::UNCONFIRMED_USER], user.as_bytes()].concat()
 }

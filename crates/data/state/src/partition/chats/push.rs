@@ -4,6 +4,9 @@
 //! The leader composes the events, because they depend on other partitions' sessions and on the ACL. One command moves the cursor and puts
 //! the events into the outbox, so each event is published exactly once, whichever leader continues.
 
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
 use bytes::Bytes;
 use magpie_codec::TopicName;
 
@@ -42,16 +45,35 @@ pub struct PushStep {
     pub events: Vec<Bytes>,
 }
 
-/// Both cursors of a partition.
+/// The most queued withdrawals. Further ones hold up the cursor instead.
+pub const QUEUED_WITHDRAWALS_MAX: usize = 10_000;
+
+/// The progress of one queued withdrawal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QueuedWithdrawal {
+    /// The topic of the deleted message.
+    pub topic: TopicName,
+    /// Its position.
+    pub position: Position,
+    /// The last recipient that was done before; `None` adds it to the queue.
+    pub from: Option<ClientId>,
+    /// The last recipient that is done now; `None` removes it from the queue.
+    pub to: Option<ClientId>,
+}
+
+/// Both cursors of a partition, and its queued withdrawals.
 #[derive(Debug, Clone, Default)]
 pub(in crate::partition) struct PushCursors {
     events: Option<PushCursor>,
     /// It exists only together with the other one.
     withdrawals: Option<PushCursor>,
+    /// For each message, the last recipient that is done. It is empty without the cursors.
+    queued: BTreeMap<(TopicName, Position), ClientId>,
 }
 
 const EVENTS_KEY: &[u8] = &[table::PUSH_CURSOR];
 const WITHDRAWALS_KEY: &[u8] = &[table::PUSH_CURSOR, 1];
+const QUEUED: u8 = 2;
 
 impl PartitionState {
     /// The progress of this partition's push events; `None` while they are off.
@@ -65,6 +87,30 @@ impl PartitionState {
     #[must_use]
     pub const fn withdrawal_cursor(&self) -> Option<&PushCursor> {
         self.push_cursors.withdrawals.as_ref()
+    }
+
+    /// The number of withdrawals whose erasures the cursor has passed, although they are not complete.
+    #[must_use]
+    pub fn queued_withdrawals(&self) -> usize {
+        self.push_cursors.queued.len()
+    }
+
+    /// The queued withdrawal that follows a message in the order of topics and positions, with its last recipient that is done.
+    #[must_use]
+    pub fn next_queued_withdrawal(
+        &self,
+        after: Option<(TopicName, Position)>,
+    ) -> Option<OpenRound> {
+        let later = (
+            after.map_or(Bound::Unbounded, Bound::Excluded),
+            Bound::Unbounded,
+        );
+        let ((topic, upto), client) = self.push_cursors.queued.range(later).next()?;
+        Some(OpenRound {
+            upto: *upto,
+            topic: topic.clone(),
+            client: client.clone(),
+        })
     }
 
     /// Whether an erasure up to this position must stay pending, because it may need a withdrawal.
@@ -87,34 +133,54 @@ impl PushCursors {
         let has_moved = step.apply(&mut self.events, (EVENTS_KEY, "push"), outbox, changed);
         if self.events.is_none() && self.withdrawals.take().is_some() {
             changed.insert(WITHDRAWALS_KEY.to_vec());
+            changed.extend(std::mem::take(&mut self.queued).keys().map(queued_key));
         }
         has_moved
     }
 
-    /// Applies [`Withdraw`](crate::partition::PartitionCommand::Withdraw).
+    /// Applies [`Withdraw`](crate::partition::PartitionCommand::Withdraw), with any changes of the queue.
     pub(in crate::partition) fn withdraw(
         &mut self,
         step: PushStep,
+        queue: Vec<QueuedWithdrawal>,
         outbox: &mut Outbox,
         changed: &mut Changed,
     ) {
-        if self.events.is_some() {
-            let names = (WITHDRAWALS_KEY, "withdrawn");
-            step.apply(&mut self.withdrawals, names, outbox, changed);
+        let is_current = |it: &QueuedWithdrawal| {
+            it.from.is_none()
+                || it.from.as_ref() == self.queued.get(&(it.topic.clone(), it.position))
+        };
+        let names = (WITHDRAWALS_KEY, "withdrawn");
+        if self.events.is_none()
+            || !queue.iter().all(is_current)
+            || !step.apply(&mut self.withdrawals, names, outbox, changed)
+        {
+            return;
+        }
+        for it in queue {
+            let key = (it.topic.compact(), it.position);
+            changed.insert(queued_key(&key));
+            match it.to {
+                Some(done) => self.queued.insert(key, ClientId(done.0.compact())),
+                None => self.queued.remove(&key),
+            };
         }
     }
 
     pub(in crate::partition) fn keys(&self) -> impl Iterator<Item = Vec<u8>> {
         let events = self.events.as_ref().map(|_| EVENTS_KEY.to_vec());
         let withdrawals = self.withdrawals.as_ref().map(|_| WITHDRAWALS_KEY.to_vec());
-        events.into_iter().chain(withdrawals)
+        let queued = self.queued.keys().map(queued_key);
+        events.into_iter().chain(withdrawals).chain(queued)
     }
 
     pub(in crate::partition) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
-        let cursor = if key.is_empty() {
-            &self.events
-        } else {
-            &self.withdrawals
+        let cursor = match key {
+            [] => &self.events,
+            [QUEUED, rest @ ..] => {
+                return Some(self.queued.get(&read_queued(rest).ok()?)?.to_row());
+            }
+            _ => &self.withdrawals,
         };
         cursor.is_some().then(|| cursor.to_row())
     }
@@ -127,11 +193,24 @@ impl PushCursors {
         let cursor = match key {
             [] => &mut self.events,
             [1] => &mut self.withdrawals,
+            [QUEUED, rest @ ..] => {
+                let done = read_compact(&mut value, "recipient")?;
+                self.queued.insert(read_queued(rest)?, done);
+                return finish(&value, "queued withdrawal");
+            }
             _ => return Err(DecodeError::new("push cursor", "unknown")),
         };
         *cursor = read(&mut value, "push cursor")?;
         finish(&value, "push cursor")
     }
+}
+
+fn queued_key(message: &(TopicName, Position)) -> Vec<u8> {
+    [&[table::PUSH_CURSOR, QUEUED][..], &message.to_row()].concat()
+}
+
+fn read_queued(key: &[u8]) -> Result<(TopicName, Position), DecodeError> {
+    read(&mut Bytes::copy_from_slice(key), "queued withdrawal")
 }
 
 impl PushStep {
@@ -156,5 +235,6 @@ impl PushStep {
 }
 
 layout! { struct PushStep { from, to, events } }
+layout! { struct QueuedWithdrawal { topic, position, from, to } }
 layout! { struct PushCursor { after, round } }
 layout! { struct OpenRound { upto, topic: read_compact, client: read_compact } }

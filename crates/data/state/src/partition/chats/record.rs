@@ -235,6 +235,16 @@ pub enum TopicMembershipRecord {
         /// The change.
         text: TextChange,
     },
+    /// Makes the partition's leader remove the members of a filter, or records that it has. The
+    /// record is `conflicting` if the proposer must try again.
+    Close {
+        /// The filter of the memberships.
+        filter: TopicFilter,
+        /// Those that have [begun](TopicMembership::joined) later stay, so a delayed record does no harm.
+        upto: Position,
+        /// Whether the removal begins, or else has ended.
+        is_pending: bool,
+    },
 }
 
 layout! { struct MembershipChange { user, filter, options } }
@@ -251,6 +261,7 @@ layout! {
         9 => Clear { user, chat, upto },
         10 => Request { request, start, based_on, limits, registered },
         11 => Private { user, chat, text },
+        12 => Close { filter, upto, is_pending },
     }
     except { Change }
 }

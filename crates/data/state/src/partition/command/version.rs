@@ -43,6 +43,7 @@ impl PartitionCommand {
             Self::Push(_) => Version::PUSH_EVENTS,
             Self::PushPreviews { step: _, events: _ } => Version::COPY_ERASURES,
             Self::Withdraw(_) => Version::WITHDRAWALS,
+            Self::WithdrawQueued { step: _, queue: _ } => Version::QUEUED_WITHDRAWALS,
             Self::ExpireRetained { now_ms: _ } => Version::RETAINED_EXPIRY,
             Self::ConfirmMemberships { upto: _ } => Version::MEMBERSHIPS,
             Self::CompleteErasures { upto: _, now_ms: _ } | Self::TrimErasureRecord(RecordLimits { from_ms: _, bytes_max: _ }) => Version::ERASURE_RECORD,

@@ -11,7 +11,7 @@ use crate::partition::limits::weights::Extras;
 use crate::partition::{Changed, Rejection, table};
 use crate::wire::{put_some, read, read_if, read_position, read_u64};
 use crate::{
-    Archived, CertificateIds, DecodeError, Erasure, Permit, Position, Publish, PublishHead,
+    Archived, CertificateChain, DecodeError, Erasure, Permit, Position, Publish, PublishHead,
     ScheduleLimits, ScheduleSize, Version, encode_publish,
 };
 
@@ -30,7 +30,7 @@ pub struct Scheduled {
     /// Its publish record, in an allocation of its own.
     pub record: Bytes,
     /// Empty unless its client had a certificate. Since data format 9.
-    pub certificates: CertificateIds,
+    pub certificates: CertificateChain,
 }
 
 /// The scheduled messages of one partition, by position and by due time.
@@ -122,7 +122,7 @@ impl Schedule {
     pub(crate) fn add(
         &mut self,
         at: Position,
-        (due_ms, permit, limits, certificates): (u64, Permit, ScheduleLimits, CertificateIds),
+        (due_ms, permit, limits, certificates): (u64, Permit, ScheduleLimits, CertificateChain),
         publish: &Publish,
         headroom: Headroom,
         version: Version,
@@ -259,7 +259,8 @@ impl Schedule {
     pub(crate) fn load(&mut self, mut key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
         let due_ms = read_u64(&mut value, "due time")?;
         let is_marked = value.first() == Some(&WITH_CERTIFICATES);
-        let marked: Option<(u8, CertificateIds)> = read_if(is_marked, &mut value, "certificates")?;
+        let marked: Option<(u8, CertificateChain)> =
+            read_if(is_marked, &mut value, "certificates")?;
         let permit = read(&mut value, "permit")?;
         Publish::decode(&mut value.clone())?;
         self.insert(

@@ -80,4 +80,5 @@ tables! {
     SESSION_PARTITIONS = b'u',
     DIRECTORY = b'Y',
     ERASED_CHAT = b'C',
+    CLOSING_GROUP = b'Z',
 }

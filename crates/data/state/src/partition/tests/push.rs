@@ -104,6 +104,45 @@ fn an_erasure_awaits_its_withdrawal_only_while_push_events_are_on() {
 }
 
 #[test]
+fn a_queued_withdrawal_advances_once_and_outlasts_a_reload() {
+    let mut replica = Replica::of_version(Version::QUEUED_WITHDRAWALS);
+    let (after, round) = (Position::START, None);
+    let cursor = Some(PushCursor { after, round });
+    let step = |from, to, event: Option<&'static str>| {
+        let events = event.map(Bytes::from).into_iter().collect();
+        Box::new(PushStep { from, to, events })
+    };
+    replica.apply(&PartitionCommand::Push(step(None, cursor.clone(), None)));
+    replica.apply(&PartitionCommand::Withdraw(step(
+        None,
+        cursor.clone(),
+        None,
+    )));
+    for (from, to, event) in [
+        (None, "", None),
+        (Some(""), "m", Some("first")),
+        (Some(""), "m", Some("again")),
+    ] {
+        let queue = vec![QueuedWithdrawal {
+            topic: topic("chat/42"),
+            position: NEWEST,
+            from: from.map(client),
+            to: Some(client(to)),
+        }];
+        let step = step(cursor.clone(), cursor.clone(), event);
+        replica.apply(&PartitionCommand::WithdrawQueued { step, queue });
+    }
+    assert_eq!(replica.wills(), ["first"]);
+    let queued = replica.reloaded().next_queued_withdrawal(None);
+    assert_eq!(
+        queued.map(|it| (it.upto, it.client)),
+        Some((NEWEST, client("m")))
+    );
+    replica.apply(&PartitionCommand::Push(step(cursor.clone(), None, None)));
+    assert_eq!(replica.reloaded().queued_withdrawals(), 0);
+}
+
+#[test]
 fn only_sessions_that_lack_the_message_are_named() {
     let mut replica = Replica::of_version(Version(4));
     let epoch = subscribed(&mut replica, "offline", chat());

@@ -145,13 +145,13 @@ fn erasures_remove_the_messages_that_they_name() {
 
 #[test]
 fn a_message_keeps_its_certificates_and_they_count_towards_the_limits() {
-    let certified = |count| {
+    let certified = |count: usize| {
         Record::from(ScheduleRecord::AddCertified {
             due_ms: 10,
             permit: Permit::Client,
             limits: LIMITS,
             publish: message("a", "pump", Epoch(1)),
-            certificates: vec![[7; 32]; count].into(),
+            certificates: vec![7; 32 * count].into(),
         })
     };
     let mut replica = Replica::of_version(Version::SCHEDULED_CERTIFICATES);
@@ -161,7 +161,7 @@ fn a_message_keeps_its_certificates_and_they_count_towards_the_limits() {
     let [(_, stored)] = stored[..] else {
         panic!("only the small one fits: {stored:?}");
     };
-    assert_eq!(*stored.certificates, [[7; 32]; 2]);
+    assert_eq!(*stored.certificates, [7; 64]);
     assert_eq!(stored.permit, Permit::Client);
     assert_eq!(stored.publish().message.topic.as_str(), "a");
 }

@@ -22,10 +22,11 @@ const FIXED: [&str; 2] = ["filters", "dead_letter_topic"];
 const OF_THE_BACKLOG: [&str; 2] = ["bytes_max", "qos0"];
 
 /// The settings whose filters must not match a dead-letter topic.
-const FILTER_SETTINGS: [&str; 3] = [
+const FILTER_SETTINGS: [&str; 4] = [
     "direct_filters",
     "cluster.push_filters",
     "cluster.member_push_filters",
+    "cluster.broadcast_push_filters",
 ];
 
 pub(super) fn export(cluster: &Cluster) -> Section {

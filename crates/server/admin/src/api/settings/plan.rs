@@ -102,7 +102,10 @@ async fn risk(
     Changed { name, from, to, .. }: &Changed,
 ) -> Result<Option<String>, ApiError> {
     match name.as_str() {
-        "cluster.chats" if *to == true => use_of(cluster, "$chats/").await,
+        "cluster.chats" if *to == true => match use_of(cluster, "$chats/").await? {
+            None => use_of(cluster, "$timeline/").await,
+            used => Ok(used),
+        },
         "cluster.delayed" if *to == true => use_of(cluster, "$delayed/").await,
         "auth.jwt_lifetime_max"
             if cluster.access.policy().borrow().tables().revocation_count() == 0 =>

@@ -174,7 +174,7 @@ impl Chats {
     pub(super) async fn count_unread(
         &self,
         partition: PartitionId,
-        rows: Vec<&mut Row>,
+        mut rows: Vec<&mut Row>,
         user: &Text,
         count_max: u32,
     ) -> Result<(), Failure> {
@@ -186,14 +186,28 @@ impl Chats {
         };
         // A row with a newest message has a selection.
         let selections: Vec<_> = rows.iter().filter_map(selection).collect();
+        let index = rows[0].index;
         let pages = self
             .history
-            .read_upto(partition, rows[0].index, &selections)
+            .read_upto(partition, index, &selections)
             .await?;
-        for (row, page) in rows.into_iter().zip(pages) {
+        for (row, page) in rows.iter_mut().zip(pages) {
             (row.chat.unread, row.chat.more) = (page.count, page.next.is_some() || page.is_awaited);
             row.chat.mentions = page.mentions;
             row.chat.incomplete = page.is_awaited;
+        }
+        // The edits after the newest message can change the mentions.
+        rows.retain(|it| it.has_edits && it.chat.unread > 0);
+        let selections = Vec::from_iter(rows.iter().filter_map(|it| it.unread(user, count_max)));
+        if !selections.is_empty() {
+            let pages = self
+                .history
+                .read_upto(partition, index, &selections)
+                .await?;
+            let counts = rows.into_iter().zip(pages);
+            for (row, page) in counts.filter(|it| is_final_count(&it.1, count_max)) {
+                row.chat.mentions = page.mentions;
+            }
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! The `sync` of a chat list, and the cursors that carry it from page to page. Both are opaque to clients, and the node stores neither.
 //!
 //! ```text
-//! sync   = base64url(number* checksum)      the numbers in LEB128; the checksum also covers the user and the cluster's mark
+//! sync   = base64url(number* checksum)      the numbers in LEB128; the checksum also covers the user, the filter and the cluster's mark
 //! cursor = ("p" | "w") sync "~" [order "."] time ":" topic      for a partial or a whole list
 //! ```
 //!
@@ -118,7 +118,7 @@ impl Digests {
 
 impl SyncPoint {
     pub(super) fn parse_since(text: &str, owner: &str) -> Result<Self, Failure> {
-        let error = "must be the sync of an earlier list of this user in this cluster: request the list without since";
+        let error = "must be the sync of an earlier list of this user, with the same filter and in this cluster: request the list without since";
         Self::decode(text, owner).ok_or_else(|| Failure::invalid("since", error))
     }
 
@@ -154,20 +154,11 @@ impl SyncPoint {
             .indexes
             .iter()
             .flat_map(|(partition, index)| [partition.0.into(), *index]);
-        let mut bytes = Vec::new();
-        head.into_iter()
-            .chain(indexes)
-            .for_each(|it| encode_varint(it, &mut bytes));
-        bytes.extend(checksum(&bytes, owner));
-        URL_SAFE_NO_PAD.encode(bytes)
+        seal(head.into_iter().chain(indexes), owner)
     }
 
     fn decode(text: &str, owner: &str) -> Option<Self> {
-        let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
-        let (mut rest, _) = bytes
-            .split_last_chunk()
-            .filter(|(rest, sum)| checksum(rest, owner) == **sum)?;
-        let mut numbers = std::iter::from_fn(|| decode_varint(&mut rest).ok());
+        let mut numbers = unseal(text, owner)?.into_iter();
         let mut point = Self {
             cluster: numbers.next()?.try_into().ok()?,
             marks: numbers.next()?,
@@ -228,6 +219,23 @@ fn digest<'a>(
         .chain(windows)
         .for_each(|it| hasher.update(&it.to_le_bytes()));
     hasher.finalize()
+}
+
+/// Encodes numbers as an opaque text, which is valid only for this owner.
+pub(super) fn seal(numbers: impl Iterator<Item = u64>, owner: &str) -> String {
+    let mut bytes = Vec::new();
+    numbers.for_each(|it| encode_varint(it, &mut bytes));
+    bytes.extend(checksum(&bytes, owner));
+    URL_SAFE_NO_PAD.encode(bytes)
+}
+
+/// The reverse of [`seal`].
+pub(super) fn unseal(text: &str, owner: &str) -> Option<Vec<u64>> {
+    let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
+    let (mut rest, _) = bytes
+        .split_last_chunk()
+        .filter(|(rest, sum)| checksum(rest, owner) == **sum)?;
+    Some(std::iter::from_fn(|| decode_varint(&mut rest).ok()).collect())
 }
 
 fn checksum(bytes: &[u8], owner: &str) -> [u8; 4] {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use magpie_cluster::{HISTORY_SELECTIONS_MAX, HistorySelection, HistoryWindow, WantedTexts};
-use magpie_codec::{Text, TopicName};
+use magpie_codec::{Text, TopicFilter, TopicName};
 use magpie_failpoint::Size;
 use magpie_state::{PartitionId, TopicMembership, partition_of};
 use serde::Serialize;
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::messages::{is_final_count, unread_selection};
 use super::permit::{subject_of, undenied_windows};
-use super::{Permit, SEARCHES_MAX, by_partition, count_rows};
+use super::{Permit, SEARCHES_MAX, by_partition, count_rows, selects};
 use crate::chats::Chats;
 use crate::delivery::history::request::COUNT_DEFAULT;
 use crate::delivery::history::{Failure, count_request, unavailable};
@@ -46,6 +46,7 @@ pub struct Unread {
 /// The state of one request.
 struct Counting<'a> {
     chats: &'a Chats,
+    filter: Option<TopicFilter>,
     sums: BTreeMap<Text, Unread>,
     /// The users with memberships that are not read yet, each with the last filter that is.
     open: VecDeque<(Text, String)>,
@@ -73,9 +74,14 @@ impl Chats {
     ///
     /// # Errors
     /// Chats are not enabled, or a partition is unavailable.
-    pub async fn unread(&self, users: BTreeSet<Text>) -> Result<BTreeMap<Text, Unread>, Failure> {
+    pub async fn unread(
+        &self,
+        users: BTreeSet<Text>,
+        filter: Option<TopicFilter>,
+    ) -> Result<BTreeMap<Text, Unread>, Failure> {
         let counting = Counting {
             chats: self,
+            filter,
             open: users.iter().map(|it| (it.clone(), String::new())).collect(),
             sums: users
                 .into_iter()
@@ -179,8 +185,9 @@ impl Counting<'_> {
         let began = Instant::now();
         let mut read = 0;
         while !self.open.is_empty() && read < MEMBERSHIPS_MAX && began.elapsed() < COUNT_FOR {
-            let memberships = self.next_memberships().await?;
+            let mut memberships = self.next_memberships().await?;
             read += memberships.len();
+            memberships.retain(|it| selects(self.filter.as_ref(), it.filter.as_str()));
             self.count(memberships).await?;
         }
         for (user, _) in self.open {
