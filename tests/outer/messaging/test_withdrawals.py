@@ -20,6 +20,7 @@ SETTINGS = {
     "partitions": 2,
     "auth.jwt_superuser_claim": "root",
     "cluster.member_push_filters": "chat/members/#",
+    "cluster.broadcast_push_filters": "chat/members/channel",
     "cluster.push_filters": "chat/sessions/#",
     "cluster.push_delay": "1s",
     "cluster.push_interval": "1s",
@@ -110,6 +111,16 @@ def test_an_event_previews_the_redaction_and_is_withdrawn_after_a_restart(backen
 
 
 @pytest.mark.long
+def test_a_broadcast_names_the_mentioned_members_muted_or_not(backend: Backend) -> None:
+    api, chat = backend.api, "chat/members/channel"
+    api.join((user, chat) for user in ("al", "bo", "cy", "di"))
+    api.call("PUT", marker_path("al", chat), {"muted_until_ms": 1 << 50})
+    _, newest = backend.publish_all([{"topic": chat, "mentions": ["al", "bo", "cy", "stranger"]}, {"topic": chat}])
+    event = backend.wait_for("push", chat, newest)
+    assert (event["broadcast"], event["users"], backend.events("push", chat)) == (True, ["al", "bo", "cy"], [event])
+
+
+@pytest.mark.long
 def test_the_deletes_in_a_large_group_hold_up_nothing_else(backend: Backend) -> None:
     api, large, small = backend.api, "chat/members/large", "chat/members/small"
     members = [f"member-{number:05}" for number in range(5000)]
@@ -137,7 +148,7 @@ def test_the_deletes_in_a_large_group_hold_up_nothing_else(backend: Backend) -> 
     api.call("POST", "/erasures/flush")
     assert posts[-1] not in withdrawn()
     restart()
-    wait_until("all withdrawals", 3 * WITHIN_S, lambda: withdrawn() == dict.fromkeys(posts, set(members)), every=1)
+    wait_until("all withdrawals", 3 * WITHIN_S, lambda: withdrawn() == {it: set(members) for it in posts}, every=1)
 
 
 def test_an_erasure_takes_its_text_out_of_the_backlog_of_a_sink(backend: Backend) -> None:

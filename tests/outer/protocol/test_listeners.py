@@ -154,6 +154,9 @@ def test_an_outdated_list_in_der_applies_and_raises_an_alarm(site: Site) -> None
     site.shell("openssl ca -config own-ca.cnf -gencrl -out revoked.pem")
     site.node.ctl("reload")
     assert outdated not in site.node.alarms()
+    site.shell("sed -i /meter-18/d own-ca.index && openssl ca -config own-ca.cnf -gencrl -out revoked.pem")
+    reloaded = site.node.ctl("reload")
+    assert "no longer has all revocations" in reloaded.stdout + reloaded.stderr
 
 
 def test_a_listeners_own_certificate_has_alarms_and_is_reloaded(site: Site) -> None:

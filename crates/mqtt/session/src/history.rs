@@ -18,7 +18,7 @@ pub fn chat_topic(topic: &str) -> Option<&str> {
     below("$chats", topic)
 }
 
-/// What follows `$timeline/`. `None` if `topic` is not `$timeline` or below it.
+/// The levels after `$timeline/`. `None` if `topic` is not `$timeline` or below it.
 #[must_use]
 pub fn timeline_topic(topic: &str) -> Option<&str> {
     below("$timeline", topic)

@@ -130,6 +130,9 @@ impl Summary {
 
     /// The summary that an event for this client or user describes.
     pub(super) fn seen_by(&self, recipient: &Recipient) -> &Self {
+        if self.is_broadcast {
+            return self;
+        }
         if recipient.is_muted
             && let Some(mention) = self.mention_of(recipient)
         {

@@ -38,7 +38,7 @@ const REST: Duration = Duration::from_secs(1);
 /// Without an answer in this time, no message counts as quiet.
 const QUIET_WITHIN: Duration = Duration::from_secs(2);
 
-/// What a leader remembers between its withdrawals.
+/// The state that a leader keeps between its withdrawals.
 #[derive(Default)]
 pub(super) struct Withdrawing {
     /// The messages of the erasures up to here were looked up.

@@ -1,5 +1,6 @@
 //! Loads the TLS files of the listeners, at the start and at each reload.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use magpie_audit::What;
@@ -125,9 +126,15 @@ impl TlsFiles {
         let verifier = Arc::new(files.load()?);
         let cas = verifier.cas();
         let update_s = cas.next_update_s().unwrap_or(0) as f64;
+        let mut warnings = BTreeSet::from_iter(cas.warnings(self.shared.cluster.clock.now()));
         for (name, tls) in self.with_tls() {
             if tls.config().client_ca.as_ref() != Some(files) {
                 continue;
+            }
+            if let Some(before) = tls.verifier() {
+                warnings.extend(before.cas().lists_missing_in(cas).map(|issuer| {
+                    format!("no longer has all revocations of {issuer:?}; unless those certificates have expired or were on hold, this is an older list")
+                }));
             }
             tls.set_verifier(Arc::clone(&verifier));
             magpie_metrics::LISTENER_CLIENT_CA_DIGEST
@@ -139,7 +146,6 @@ impl TlsFiles {
                     .set(update_s);
             }
         }
-        let warnings = cas.warnings(self.shared.cluster.clock.now());
         let warnings = warnings.into_iter();
         Ok(warnings
             .map(|it| files.problem("tls_client_crl", it))
