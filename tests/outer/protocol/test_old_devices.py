@@ -171,6 +171,12 @@ def test_an_outdated_list_disconnects_the_revoked_device_and_locks_out_no_other(
         with pytest.raises(packets.Closed):
             thief.take(60)
     assert "signed by a CA in devices-ca.pem" in load_list("other-ca", code=1)
+    load_list("ca")
+    programs.run(["sh", "-ec", "openssl crl -in devices.crl -outform DER -out one.der; cat one.der one.der >two.crl"], cwd=home)
+    assert "two.crl must be a single list" in programs.run(["bash", "-c", script], code=1).stderr
+    namesake = 'openssl req -x509 -newkey ed25519 -nodes -keyout namesake.key -subj "$(openssl x509 -in ca.pem -noout -subject -nameopt compat | cut -d= -f2-)"'
+    programs.run(["sh", "-ec", f"mv one.der two.crl; {namesake} | cat - devices-ca.pem >both.new; mv both.new devices-ca.pem"], cwd=home)
+    programs.run(["bash", "-c", script.replace("cmp -s revoked.new", "exit; cmp -s revoked.new")])
     with pytest.raises((ssl.SSLError, packets.Closed)):
         site.connect(STOLEN, site.proxy_port)
     for device in [*DEVICES, SAME_SERIAL]:

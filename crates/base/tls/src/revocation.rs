@@ -101,18 +101,27 @@ impl ClientCas {
             self.lists.push(list);
         }
         (self.lists).sort_by_cached_key(|it| (it.edition.clone(), it.is_delta, it.next_update_s));
+        self.known.get_mut().clear();
         // Removing a CA revokes those that it has issued.
         while let Some(at) = self.trusted.iter().position(|it| self.is_revoked_ca(it)) {
             self.revoked.push(self.trusted.remove(at));
             self.roots.roots.remove(at);
         }
-        if self.trusted.is_empty() {
-            return Err(unusable("revokes every trusted CA".to_owned()));
+        Ok(self)
+    }
+
+    /// Adds the revocation lists that a file of CAs has beside its certificates, as OpenSSL does.
+    ///
+    /// # Errors
+    /// As [`with_lists`](Self::with_lists), except that the file needs no list.
+    pub fn with_any_lists(self, path: &Path) -> Result<Self, Error> {
+        if file::has_pem(crate::files::content(path)?) {
+            return self.with_lists(path);
         }
         Ok(self)
     }
 
-    /// The trust anchors for the handshake.
+    /// The trust anchors that are not revoked.
     #[must_use]
     pub const fn roots(&self) -> &RootCertStore {
         &self.roots
@@ -203,6 +212,9 @@ impl ClientCas {
         let now_s = now.duration_since(SystemTime::UNIX_EPOCH);
         let now_s = now_s.unwrap_or_default().as_secs();
         let mut warnings = BTreeSet::new();
+        if self.trusted.is_empty() {
+            warnings.insert("revokes every trusted CA, so no certificate is accepted".to_owned());
+        }
         for list in self.current() {
             let mut warn = |what| warnings.insert(format!("the list of {:?} {what}", list.issuer));
             if list.next_update_s.is_some_and(|it| it < now_s) {

@@ -46,7 +46,9 @@ pub use batches::append::Append;
 pub use batches::skipped::Skip;
 pub use batches::streams::ANSWERS_KEPT;
 pub use chats::memberships::{Backfill, BackfillStep, TopicMemberships};
-pub use chats::push::{OpenRound, PushCursor, PushStep, QUEUED_WITHDRAWALS_MAX, QueuedWithdrawal};
+pub use chats::push::{
+    OpenRound, PushCursor, PushCursors, PushStep, QUEUED_WITHDRAWALS_MAX, QueuedWithdrawal,
+};
 pub use command::answer::{
     AppendAnswer, Attached, Outcome, PartitionAnswer, Rejection, Superseded,
 };

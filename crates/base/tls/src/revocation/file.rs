@@ -11,6 +11,13 @@ const NO_LIST: &str = "has no revocation list (DER, or PEM with BEGIN X509 CRL)"
 pub(super) const DAMAGED: &str = "has a revocation list that is damaged or incomplete, or it mixes encodings; \
                                   save all lists as PEM in UTF-8";
 
+/// Whether a line begins a list, so not one that is commented out.
+pub(super) fn has_pem(content: Vec<u8>) -> bool {
+    let content = magpie_config::unmarked(content);
+    let text = String::from_utf8_lossy(&content);
+    text.lines().any(|it| it.trim_start().starts_with(BEGIN))
+}
+
 /// Each list in DER, at least one. Errors are phrased to follow the file's path.
 pub(super) fn split(content: Vec<u8>) -> Result<Vec<Vec<u8>>, String> {
     // A part in ASCII would turn into other characters if it were decoded as UTF-16.

@@ -171,6 +171,19 @@ fn a_list_revokes_only_what_its_signer_has_issued() {
 }
 
 #[test]
+fn a_list_beside_the_cas_applies_even_if_it_revokes_them_all() {
+    let root = Ca::root("root");
+    let middle = root.intermediate("middle", 7);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for (list, is_accepted) in [(String::new(), true), (root.pem(&[7]), false)] {
+        std::fs::write(&file, middle.0.pem() + &list).unwrap();
+        let loaded = ClientCas::read(file.path()).unwrap();
+        let loaded = loaded.with_any_lists(file.path()).unwrap();
+        assert_eq!(middle.verified(1, &loaded, &[]).is_some(), is_accepted);
+    }
+}
+
+#[test]
 fn a_list_with_a_damaged_signature_is_refused() {
     let ca = Ca::root("one");
     let mut der = ca.list(&[1], 2030).der().to_vec();

@@ -73,6 +73,7 @@ const EXPECTED: [(&str, &[&str]); 8] = [
             "GET /retained",
             "GET /users/{name}/memberships",
             "GET /memberships",
+            "GET /memberships/count",
             "GET /history-rules",
         ],
     ),
@@ -88,6 +89,8 @@ const EXPECTED: [(&str, &[&str]); 8] = [
             "GET /delayed",
             "DELETE /delayed/{id}",
             "GET /users/{name}/chats",
+            "GET /users/{name}/timeline",
+            "DELETE /memberships",
             "PUT /users/{name}/chats/{topic}",
             "POST /unread",
             "PUT /users/{name}/memberships/{filter}",
@@ -249,6 +252,7 @@ fn a_read_key_sees_no_payloads_and_no_secrets() {
     let queries = BTreeMap::from([
         ("GET /receivers", "?topic=x"),
         ("GET /memberships", "?filter=x"),
+        ("GET /memberships/count", "?filter=x"),
         ("GET /explain", "?action=publish&topic=x&user=x"),
         ("GET /trace", "?topic=x&seconds=1"),
     ]);

@@ -29,10 +29,17 @@ fn responses_match_the_openapi_document() {
     clients(&mut api);
     invalid_requests(&mut api);
     nodes(&mut api, &mut cluster);
-    // A cluster of the newest format cannot be upgraded.
+    // A cluster of the newest format cannot be upgraded, and only a very large group takes 8 s to close.
     let untested = api.untested_successes();
     assert_eq!(api.violations, BTreeSet::new());
-    assert_eq!(untested, ["DELETE /upgrade 200", "POST /upgrade 200"]);
+    assert_eq!(
+        untested,
+        [
+            "DELETE /memberships 202",
+            "DELETE /upgrade 200",
+            "POST /upgrade 200"
+        ]
+    );
 }
 
 #[test]
@@ -264,9 +271,12 @@ fn history_pages(api: &mut Api) {
         200,
     );
     api.list("GET /users/ann/chats", "chats");
+    api.call("GET /users/ann/timeline", &NO_BODY, 200);
+    api.call("GET /memberships/count?filter=paged", &NO_BODY, 200);
     api.list("GET /memberships?filter=paged", "memberships");
     api.call("POST /unread", &json!({ "users": ["ann"] }), 200);
     api.call("DELETE /users/ann/memberships/paged", &NO_BODY, 200);
+    api.call("DELETE /memberships?filter=paged", &NO_BODY, 200);
     api.list("GET /history-rules", "rules");
     api.delete("/history-rules/paged", 204);
 }

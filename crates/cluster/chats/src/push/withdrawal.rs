@@ -11,6 +11,7 @@
 //! cursor passes on. The queue's topics take turns, and a large one rests between its pages.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -84,7 +85,7 @@ impl Leader<'_> {
     /// Prepares the withdrawals of this term. A new cursor begins behind all erasures.
     pub(super) async fn begin_withdrawals(&mut self) -> Option<()> {
         let (from, newest) = self.group.with_state(|state| {
-            let cursor = state.withdrawal_cursor().cloned();
+            let cursor = state.push_cursors().withdrawals.clone();
             (cursor, state.pending_erasures().newest())
         });
         let new = PushCursor {
@@ -112,7 +113,7 @@ impl Leader<'_> {
     fn step(&self) -> Option<Step> {
         self.group.with_state(|state| {
             let bytes = usize::from(state.can_emit_events()) * self.push.step_bytes_max();
-            Some(Step::new(state.withdrawal_cursor()?.clone(), bytes))
+            Some(Step::new(state.push_cursors().withdrawals.clone()?, bytes))
         })
     }
 
@@ -123,7 +124,7 @@ impl Leader<'_> {
             let pending = state.pending_erasures().above(from.after);
             let pending = pending.map(|(at, it)| (at, it.erasure.clone()));
             let erasures = Vec::from_iter(pending.take(ERASURES_MAX.get()));
-            (erasures, state.queued_withdrawals())
+            (erasures, state.push_cursors().queued.len())
         });
         self.withdrawing.quiet.retain(|at| *at > from.after);
         self.find_quiet(&erasures).await;
@@ -179,25 +180,20 @@ impl Leader<'_> {
         while !step.is_full() {
             let Withdrawing { turn, resting, .. } = &self.withdrawing;
             let next = self.group.with_state(|state| {
-                let same = last.take().and_then(|it| {
-                    state
-                        .next_queued_withdrawal(Some(it.clone()))
-                        .filter(|next| next.topic == it.0)
-                });
-                same.or_else(|| {
-                    state.next_queued_withdrawal(turn.clone().map(|it| (it, Position(u64::MAX))))
-                })
+                let queue = &state.push_cursors().queued;
+                let after = |start| queue.range((start, Unbounded)).next();
+                let same = last
+                    .take()
+                    .and_then(|it| after(Excluded(it.clone())).filter(|next| next.0.0 == it.0));
+                let passed = turn.clone().map(|it| Excluded((it, Position(u64::MAX))));
+                let next = same.or_else(|| after(passed.unwrap_or(Unbounded)));
+                next.map(|(message, done)| (message.clone(), done.clone()))
             });
             let is_resting = next
                 .as_ref()
-                .is_some_and(|it| resting.contains_key(&it.topic));
-            self.withdrawing.turn = next.as_ref().map(|it| it.topic.clone());
-            let Some(OpenRound {
-                upto: position,
-                topic,
-                client,
-            }) = next
-            else {
+                .is_some_and(|it| resting.contains_key(&it.0.0));
+            self.withdrawing.turn = next.as_ref().map(|it| it.0.0.clone());
+            let Some(((topic, position), client)) = next else {
                 break;
             };
             if is_resting {
@@ -380,7 +376,8 @@ impl Leader<'_> {
         };
         uncancelled(async move {
             propose(&group, &command).await?;
-            let has_moved = |it: &PartitionState| it.withdrawal_cursor() == Some(&to);
+            let has_moved =
+                |it: &PartitionState| it.push_cursors().withdrawals.as_ref() == Some(&to);
             group.with_state(has_moved).then_some(())?;
             magpie_metrics::PUSH_WITHDRAWALS_TOTAL.increment(count);
             Some(())

@@ -193,7 +193,7 @@ pub enum PartitionCommand {
         events: Vec<Publish>,
     },
     /// Publishes withdrawals of push events, and moves their
-    /// [cursor](super::PartitionState::withdrawal_cursor).
+    /// [cursor](super::PushCursors::withdrawals).
     Withdraw(Box<PushStep>),
     /// As [`Withdraw`](Self::Withdraw), with changes of the queued withdrawals. It has no effect
     /// unless all of them are still at their `from`. Since data format 9.

@@ -51,14 +51,16 @@ impl ClientCaFiles {
     /// # Errors
     /// The first problem found in the files, with the key of its setting.
     pub fn load(&self) -> Result<ClientVerifier, Problem> {
-        let mut cas = ClientCas::read(&self.ca)
-            .map_err(|error| self.problem("tls_client_ca", error.to_string()))?;
+        let of_cas = |error: magpie_tls::Error| self.problem("tls_client_ca", error.to_string());
+        let cas = ClientCas::read(&self.ca).map_err(of_cas)?;
+        // These include the revoked CAs, because rustls only explains a refusal.
+        let roots = Arc::new(cas.roots().clone());
+        let mut cas = cas.with_any_lists(&self.ca).map_err(of_cas)?;
         if let Some(path) = &self.crl {
             cas = cas
                 .with_lists(path)
                 .map_err(|error| self.problem("tls_client_crl", error.to_string()))?;
         }
-        let roots = Arc::new(cas.roots().clone());
         let builder = WebPkiClientVerifier::builder_with_provider(roots, provider());
         let builder = match self.presence {
             ClientCertificate::Required => builder,

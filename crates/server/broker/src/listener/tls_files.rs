@@ -140,7 +140,7 @@ impl TlsFiles {
             magpie_metrics::LISTENER_CLIENT_CA_DIGEST
                 .with(name.clone())
                 .set(verifier.digest());
-            if files.crl.is_some() {
+            if files.crl.is_some() || update_s > 0.0 {
                 magpie_metrics::LISTENER_CRL_NEXT_UPDATE_SECONDS
                     .with(name)
                     .set(update_s);

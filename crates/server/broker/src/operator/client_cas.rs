@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use magpie_metrics::{CLIENT_CA_CONNECTIONS, CLIENT_CA_HANDSHAKES_TOTAL};
-
 use crate::listener_table::Listeners;
 
 /// A series lasts as long as the process, so later CAs get none.
@@ -30,14 +28,15 @@ impl ClientCaMetrics {
             for it in used {
                 let ca = (it.name, it.key);
                 if self.0.len() < CAS_MAX || self.0.contains_key(&ca) {
-                    let handshakes = CLIENT_CA_HANDSHAKES_TOTAL.with(ca.0.clone(), ca.1.clone());
+                    let handshakes =
+                        magpie_metrics::CLIENT_CA_HANDSHAKES_TOTAL.with(ca.0.clone(), ca.1.clone());
                     handshakes.increment(it.handshakes);
                     *self.0.entry(ca).or_default() += it.connections as u32;
                 }
             }
         }
         for ((name, key), connections) in &self.0 {
-            let gauge = CLIENT_CA_CONNECTIONS.with(name.clone(), key.clone());
+            let gauge = magpie_metrics::CLIENT_CA_CONNECTIONS.with(name.clone(), key.clone());
             gauge.set(*connections);
         }
     }

@@ -5,7 +5,6 @@
 //! the events into the outbox, so each event is published exactly once, whichever leader continues.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 
 use bytes::Bytes;
 use magpie_codec::TopicName;
@@ -63,12 +62,14 @@ pub struct QueuedWithdrawal {
 
 /// Both cursors of a partition, and its queued withdrawals.
 #[derive(Debug, Clone, Default)]
-pub(in crate::partition) struct PushCursors {
+pub struct PushCursors {
     events: Option<PushCursor>,
-    /// It exists only together with the other one.
-    withdrawals: Option<PushCursor>,
-    /// For each message, the last recipient that is done. It is empty without the cursors.
-    queued: BTreeMap<(TopicName, Position), ClientId>,
+    /// The cursor of the withdrawals, which exists only together with that of the events. Its
+    /// positions are those of pending erasures, and its round is one erasure whose events take several commands.
+    pub withdrawals: Option<PushCursor>,
+    /// The withdrawals whose erasures that cursor has passed, although they are not complete. Each
+    /// maps its message to the last recipient that is done.
+    pub queued: BTreeMap<(TopicName, Position), ClientId>,
 }
 
 const EVENTS_KEY: &[u8] = &[table::PUSH_CURSOR];
@@ -82,42 +83,17 @@ impl PartitionState {
         self.push_cursors.events.as_ref()
     }
 
-    /// The progress of the withdrawals. Its positions are those of pending erasures, and its round
-    /// is one erasure whose events take several commands.
+    /// The progress of its withdrawals.
     #[must_use]
-    pub const fn withdrawal_cursor(&self) -> Option<&PushCursor> {
-        self.push_cursors.withdrawals.as_ref()
-    }
-
-    /// The number of withdrawals whose erasures the cursor has passed, although they are not complete.
-    #[must_use]
-    pub fn queued_withdrawals(&self) -> usize {
-        self.push_cursors.queued.len()
-    }
-
-    /// The queued withdrawal that follows a message in the order of topics and positions, with its last recipient that is done.
-    #[must_use]
-    pub fn next_queued_withdrawal(
-        &self,
-        after: Option<(TopicName, Position)>,
-    ) -> Option<OpenRound> {
-        let later = (
-            after.map_or(Bound::Unbounded, Bound::Excluded),
-            Bound::Unbounded,
-        );
-        let ((topic, upto), client) = self.push_cursors.queued.range(later).next()?;
-        Some(OpenRound {
-            upto: *upto,
-            topic: topic.clone(),
-            client: client.clone(),
-        })
+    pub const fn push_cursors(&self) -> &PushCursors {
+        &self.push_cursors
     }
 
     /// Whether an erasure up to this position must stay pending, because it may need a withdrawal.
     #[must_use]
     pub fn awaits_withdrawal(&self, upto: Position) -> bool {
         let next = |cursor: &PushCursor| self.pending_erasures().above(cursor.after).next();
-        let next = self.withdrawal_cursor().and_then(next);
+        let next = self.push_cursors.withdrawals.as_ref().and_then(next);
         next.is_some_and(|(at, _)| at <= upto)
     }
 }

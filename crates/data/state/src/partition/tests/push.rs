@@ -79,7 +79,7 @@ fn an_erasure_awaits_its_withdrawal_only_while_push_events_are_on() {
     };
     let start = || cursor(Position::START);
     replica.apply(&PartitionCommand::Withdraw(step(None, start(), &["off"])));
-    assert_eq!(replica.state.withdrawal_cursor(), None);
+    assert_eq!(replica.state.push_cursors().withdrawals.as_ref(), None);
     replica.apply(&PartitionCommand::Push(step(None, start(), &[])));
     replica.apply(&PartitionCommand::Withdraw(step(None, start(), &[])));
     let erase = |replica: &mut Replica| {
@@ -133,13 +133,10 @@ fn a_queued_withdrawal_advances_once_and_outlasts_a_reload() {
         replica.apply(&PartitionCommand::WithdrawQueued { step, queue });
     }
     assert_eq!(replica.wills(), ["first"]);
-    let queued = replica.reloaded().next_queued_withdrawal(None);
-    assert_eq!(
-        queued.map(|it| (it.upto, it.client)),
-        Some((NEWEST, client("m")))
-    );
+    let expected = [((topic("chat/42"), NEWEST), client("m"))].into();
+    assert_eq!(replica.reloaded().push_cursors().queued, expected);
     replica.apply(&PartitionCommand::Push(step(cursor.clone(), None, None)));
-    assert_eq!(replica.reloaded().queued_withdrawals(), 0);
+    assert_eq!(replica.reloaded().push_cursors().queued.len(), 0);
 }
 
 #[test]
