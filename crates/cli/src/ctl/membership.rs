@@ -138,7 +138,7 @@ impl MembershipArgs {
                 no_data,
                 condition,
             } => {
-                let mut options = Options {
+                let options = Options {
                     publish: (*publish || *no_publish).then_some(*publish),
                     qos: *qos,
                     history: serde_json::from_value(history.as_deref().into())?,
@@ -147,7 +147,7 @@ impl MembershipArgs {
                     condition: serde_json::from_value(condition.as_deref().into())?,
                 };
                 let group = escape(filter);
-                let mut outcomes = match options.condition {
+                let outcomes = match options.condition {
                     Some(Condition::Present) => [
                         format!("now has these options in {group}"),
                         format!(
@@ -159,17 +159,6 @@ impl MembershipArgs {
                         format!("was already a member of {group}"),
                     ],
                 };
-                if options.condition.is_none() {
-                    options.condition = Some(Condition::Absent);
-                    let added = node.add_membership(user, filter, &options).send()?;
-                    if added.parse()?.changed > 0 {
-                        return print(added, json, user, outcomes);
-                    }
-                    options.condition = None;
-                    outcomes[0] = format!(
-                        "was already a member of {group}, and now has only these options; --if present would have kept the others"
-                    );
-                }
                 let response = node.add_membership(user, filter, &options).send()?;
                 print(response, json, user, outcomes)
             }

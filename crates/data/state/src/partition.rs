@@ -119,7 +119,7 @@ pub struct PartitionState {
     received: Received,
     keys: Keys,
     events: events::Events,
-    push_cursors: chats::push::PushCursors,
+    push_cursors: PushCursors,
     fences: Fences,
     predecessors: Predecessors,
     connections: Connections,

@@ -4,7 +4,10 @@ use magpie_tests::{Cluster, Node, until};
 use serde_json::{Value, json};
 
 fn retained(node: &Node) -> Value {
-    let top = node.ctl("top");
+    retained_in(&node.ctl("top"))
+}
+
+fn retained_in(top: &Value) -> Value {
     let mut limits = top["limits"].as_array().unwrap().iter();
     limits.find(|it| it["name"] == "retained").unwrap().clone()
 }
@@ -42,7 +45,9 @@ fn every_node_names_the_heaviest_users_of_partitions_that_it_lacks() {
     );
 
     last.freeze();
-    let partial = retained(first);
+    let (code, printed) = first.sh("magpie ctl top --json 2>/dev/null");
+    assert_eq!(code, 1, "{printed}");
+    let partial = retained_in(&serde_json::from_str(&printed).unwrap());
     assert_eq!(partial["missing_partitions"].as_array().unwrap().len(), 1);
     assert_eq!(partial["users"][0]["user"], "eve\"s");
 }
