@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use magpie_storage::{Log, Options, RealDisk};
 use magpie_tests::{
     Cluster, Node, WITHIN_A_MINUTE, magpie, output, scratch_dir, sh, until, wrapped,
 };
@@ -19,6 +20,19 @@ fn after(home: &Path, damage: &str, mut command: Command, code: i32) -> String {
 
 fn inspect() -> Command {
     magpie(&["inspect", "copy"])
+}
+
+/// A node that is killed may not have stored its last commit indexes.
+fn forget_commit_indexes(dir: &Path) {
+    let (log, _) = Log::open(dir, Options::default(), RealDisk).unwrap();
+    for group in log.groups() {
+        // The stored value is a term and an index.
+        let term = log.committed(group).unwrap().slice(..8);
+        let index = log.range(group).start.max(1).to_le_bytes();
+        let committed = [&term[..], &index].concat();
+        log.save_committed(group, committed.into()).unwrap();
+    }
+    log.close();
 }
 
 #[test]
@@ -44,6 +58,7 @@ fn damage_is_named_with_what_to_do() {
     );
     assert!(!output.contains("is intact"), "{output}");
 
+    forget_commit_indexes(&home.join("data/log"));
     let copy = Node::at(home, "copy", &[]);
     // The timeout ends a node that starts although it should not.
     let script = format!("{WITHIN_A_MINUTE} \"$@\"");

@@ -10,6 +10,7 @@ use magpie_history::{Span, StoreFiles};
 use magpie_partitions::groups::Extension;
 use magpie_partitions::replica_task::Partition;
 use magpie_raft::RawAccess;
+use magpie_state::partition::PartitionCommand;
 use magpie_state::{NodeId, PartitionId};
 
 /// A range of a history rule or of a sink's backlog that a replica lacks.
@@ -48,15 +49,23 @@ pub trait Archives: Send + Sync {
     ) -> BoxFuture<'_, bool>;
 }
 
+/// The most bytes of the log that are searched behind the stored commit index, which lags by a few entries.
+const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
+
 /// Refuses files that an incomplete copy or a missing volume may have left. Any other replica repairs itself from the rest of its group, but
 /// the only one would give its history up.
-pub(crate) fn check_only_copy(group: &Partition, files: &StoreFiles) -> Result<(), &'static str> {
+pub(crate) async fn check_only_copy(
+    group: &Partition,
+    access: RawAccess,
+    files: &StoreFiles,
+) -> Result<(), &'static str> {
+    let lacks_mark = files.has_runs_without_mark() && forgets_erasures(group, access).await;
     let first = group.log_range().start;
     group.with_state(|state| {
         if files.is_missing() && state.series().iter().any(|it| it.floor + 1 < first) {
             return Err("missing, although it has the only copy of history or of a sink's backlog: put it back. If it is lost, create it empty");
         }
-        if files.has_runs_without_mark() && state.pending_erasures().progress().forgotten.0 > 0 {
+        if lacks_mark {
             return Err(
                 "its empty file erased-* is missing, so it may have erased messages: put that file back. If it is lost, restore from a \
                  backup, or empty the directory to give up its history",
@@ -64,6 +73,23 @@ pub(crate) fn check_only_copy(group: &Partition, files: &StoreFiles) -> Result<(
         }
         Ok(())
     })
+}
+
+/// Whether the only replica has forgotten an erasure, or will when it applies the rest of its log.
+async fn forgets_erasures(group: &Partition, access: RawAccess) -> bool {
+    // An unreadable entry stops the replica when it is applied.
+    let unapplied = group.read_unapplied(access, UNAPPLIED_BYTES_MAX).await;
+    let commands = unapplied.map(|it| it.commands).unwrap_or_default();
+    let forgets = |(_, command): &(u64, _)| {
+        matches!(
+            PartitionCommand::decode(command),
+            Ok(PartitionCommand::ForgetErasures { .. }
+                | PartitionCommand::CompleteErasures { .. }
+                | PartitionCommand::DeferErasures { .. })
+        )
+    };
+    commands.iter().any(forgets)
+        || group.with_state(|it| it.pending_erasures().progress().forgotten.0 > 0)
 }
 
 /// The directory of a partition's history files.

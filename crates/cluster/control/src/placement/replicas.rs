@@ -116,10 +116,12 @@ impl Replicas {
         let starting = self.start_group(group_of(partition), observer, hold);
         let (group, access) = starting.await?;
         if group.is_alone().await {
-            check_only_copy(&group, &history).map_err(|why| {
-                let dir = history_dir(&self.node.config.data_dir, partition);
-                Fatal::Damaged(format!("{}: {why}", dir.display()))
-            })?;
+            check_only_copy(&group, access, &history)
+                .await
+                .map_err(|why| {
+                    let dir = history_dir(&self.node.config.data_dir, partition);
+                    Fatal::Damaged(format!("{}: {why}", dir.display()))
+                })?;
         }
         let archive = self.node.archives.start(group.clone(), access, history);
         self.node
