@@ -48,6 +48,8 @@ pub(crate) fn run(plan: &Plan, log: &str) -> anyhow::Result<Outcome> {
         .current_dir(dir.path())
         .env("TMPDIR", os::HOME)
         .env("SSL_CERT_FILE", world::CA_FILE)
+        // This hides RDRAND from the cryptography library, which then takes all its random numbers from `getrandom`.
+        .env("OPENSSL_ia32cap", "~0x4000000000000000")
         .envs(std::env::var(PLANTED).map(|it| (PLANTED, it)))
         .args(["--log", log, "--child"]);
     os::fix_addresses(&mut command);

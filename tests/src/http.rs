@@ -13,7 +13,7 @@ use crate::wait::LONG;
 
 /// It keeps no idle connections, because nodes are restarted on their ports.
 static CLIENT: LazyLock<Client> = LazyLock::new(|| {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let local = Client::builder().no_proxy().tls_certs_only([]);
     let builder = local.pool_max_idle_per_host(0).timeout(2 * LONG);
     builder.build().unwrap()

@@ -47,10 +47,15 @@ class Device:
 DEVICES = [
     Device("version-1", "X.509 version 1", extensions=""),
     Device("marked-as-ca", "CA:TRUE", extensions="basicConstraints=CA:TRUE\n"),
-    Device("p-521", "no certificate.* P-521", curve="secp521r1"),
-    Device("p-521-ca", "CA has a P-521 key", ca="ca-521"),
-    Device("sha-512", "ECDSA and SHA-512", digest="sha512"),
+    Device("sha-224", "signed with an unsupported algorithm", digest="sha224"),
     Device("cbc", "CBC ciphers", ciphers="ECDHE-ECDSA-AES128-SHA256:ECDHE-ECDSA-AES128-SHA"),
+]
+TLS_1_2 = "ECDHE+AESGCM"
+# The nodes accept these themselves. In TLS 1.2, a device may sign with any digest that the node offers, whatever its curve.
+SUPPORTED = [
+    *(Device(f"{curve}-{version}", "", curve, ciphers=ciphers) for curve in ("prime256v1", "secp384r1", "secp521r1") for version, ciphers in (("12", TLS_1_2), ("13", ""))),
+    Device("p-521-ca", "", ca="ca-521"),
+    Device("sha-512", "", digest="sha512"),
 ]
 STRANGER = Device("stranger", "", ca="other-ca")
 IN_A_DIRECTORY = Device("meter-17", "", parent="/CN=Computers")
@@ -95,7 +100,7 @@ def issue_certificates(home: Path) -> None:
     request("other-ca", "prime256v1", "-x509", "-out", "other-ca.pem")
     (home / "devices-ca.pem").write_text((home / "ca.pem").read_text() + (home / "ca-521.pem").read_text())
     (home / "server-with-key.pem").write_text((home / "server.pem").read_text() + (home / "server.key").read_text())
-    for device in [*DEVICES, STRANGER, IN_A_DIRECTORY, STOLEN, SAME_SERIAL]:
+    for device in [*DEVICES, *SUPPORTED, STRANGER, IN_A_DIRECTORY, STOLEN, SAME_SERIAL]:
         request(device.name, device.curve, "-new", "-out", "device.csr", parent=device.parent)
         (home / "extensions").write_text(device.extensions)
         signer = ("-CA", f"{device.ca}.pem", "-CAkey", f"{device.ca}.key", f"-{device.digest}")
@@ -127,6 +132,19 @@ def site(magpie: Path) -> Iterator[Site]:
     (home / "haproxy.cfg").write_text(recipe.replace("node1:9443", f"127.0.0.1:{https_port}"))
     with cluster, reloadable(home / "haproxy.cfg", proxy_port) as haproxy:
         yield Site(cluster, int(direct), proxy_port, haproxy)
+
+
+@pytest.mark.parametrize("device", SUPPORTED, ids=lambda it: it.name)
+def test_a_node_accepts_the_device(site: Site, device: Device) -> None:
+    site.connect(device, site.direct_port).close()
+
+
+@pytest.mark.parametrize("curve", ["prime256v1", "secp384r1", "secp521r1"])
+@pytest.mark.parametrize("digest", ["SHA256", "SHA384", "SHA512"])
+def test_a_device_with_tls_12_may_sign_with_any_digest(site: Site, curve: str, digest: str) -> None:
+    files = f"-CAfile ca.pem -cert {curve}-12.pem -key {curve}-12.key"
+    command = f"openssl s_client -connect 127.0.0.1:{site.direct_port} -tls1_2 -client_sigalgs ECDSA+{digest} {files}"
+    programs.run(command.split(), cwd=site.cluster.home)
 
 
 @pytest.mark.parametrize("device", DEVICES, ids=lambda it: it.name)

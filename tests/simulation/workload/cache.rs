@@ -127,8 +127,10 @@ fn removes(later: &Value, message: &Value) -> bool {
         None => property(later, "magpie-deletes").is_some_and(is_version_of),
         Some(Some(("message", id))) => is_version_of(id),
         Some(Some((_, digest))) => {
-            let hash =
-                ring::digest::digest(&ring::digest::SHA256, text(&message["sender"]).as_bytes());
+            let hash = aws_lc_rs::digest::digest(
+                &aws_lc_rs::digest::SHA256,
+                text(&message["sender"]).as_bytes(),
+            );
             let own = String::from_iter(hash.as_ref()[..16].iter().map(|it| format!("{it:02x}")));
             own == digest && is_earlier()
         }

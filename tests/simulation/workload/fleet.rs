@@ -4,11 +4,11 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use aws_lc_rs::digest::{SHA256, digest};
 use magpie_codec::{
     ConnAck, Connect, ConnectProperties, Packet, ProtocolVersion, QoS, ReasonCode, Will,
 };
 use rcgen::{KeyPair, PublicKeyData as _};
-use ring::digest::{SHA256, digest};
 use serde_json::json;
 use tokio::time::Instant;
 

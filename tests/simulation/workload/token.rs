@@ -1,7 +1,7 @@
 //! Signs the devices' tokens.
 
+use aws_lc_rs::hmac;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
-use ring::hmac;
 use serde_json::{Value, json};
 
 use crate::machine::SECRET;

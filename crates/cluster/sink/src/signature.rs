@@ -1,8 +1,8 @@
 //! Signatures as [Standard Webhooks](https://www.standardwebhooks.com) specifies: HMAC-SHA256 over the id, the time and the body.
 
+use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
-use ring::hmac;
 
 use crate::Invalid;
 

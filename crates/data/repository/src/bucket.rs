@@ -86,7 +86,7 @@ impl Bucket {
             )));
         }
         // It fails only if a provider is installed already.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let reading = builder.clone().with_config(
             Key::Client(ClientConfigKey::ReadTimeout),
             format!("{}s", SILENCE_MAX.as_secs()),

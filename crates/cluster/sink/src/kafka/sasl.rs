@@ -2,10 +2,10 @@
 
 use std::num::NonZeroU32;
 
+use aws_lc_rs::rand::{SystemRandom, generate};
+use aws_lc_rs::{digest, hmac, pbkdf2};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ring::rand::{SystemRandom, generate};
-use ring::{digest, hmac, pbkdf2};
 
 use crate::{Failure, FailureKind, Mechanism, Sasl};
 

@@ -166,7 +166,7 @@ impl Key {
             }
         };
         let (n, e) = (without_zeros(n), without_zeros(e));
-        // RFC 7518, section 3.3 sets the minimum, and `ring` the maximum.
+        // RFC 7518, section 3.3 sets the minimum, and `aws-lc-rs` the maximum.
         if !(2048..=8192).contains(&(n.len() * 8)) {
             return Err(RSA_SIZE);
         }

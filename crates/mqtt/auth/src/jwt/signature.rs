@@ -1,17 +1,17 @@
-//! Verifies signatures with `ring`, which TLS needs anyway, so that no second cryptography library is compiled.
+//! Verifies signatures with `aws-lc-rs`. The provider that `jsonwebtoken` has for it would turn on that library's default features.
 
 use std::sync::Once;
 
+use aws_lc_rs::hmac;
+use aws_lc_rs::signature::{
+    self as schemes, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm,
+};
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier};
 use jsonwebtoken::errors::Error;
 use jsonwebtoken::signature::{Error as NotSigned, Verifier};
 use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind};
 #[cfg(not(test))]
 use jsonwebtoken::{crypto::KeyUtils, errors::ErrorKind};
-use ring::hmac;
-use ring::signature::{
-    self as schemes, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm,
-};
 
 /// Installs this module as the provider of `jsonwebtoken`. Call it before the first token is verified; further calls do nothing.
 pub(super) fn install() {

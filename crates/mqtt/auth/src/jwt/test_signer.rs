@@ -1,17 +1,18 @@
-//! Signs the tokens of the tests, by `ring` too.
+//! Signs the tokens of the tests, by `aws-lc-rs` too.
 
+use aws_lc_rs::hmac;
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{
+    ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _, RSA_PKCS1_SHA256,
+    RSA_PKCS1_SHA384, RSA_PSS_SHA256, RsaEncoding, RsaKeyPair,
+};
 use jsonwebtoken::crypto::{JwtSigner, KeyUtils};
 use jsonwebtoken::errors::{Error, ErrorKind, Result};
 use jsonwebtoken::jwk::EllipticCurve;
 use jsonwebtoken::signature::{Error as NotSigned, Signer};
 use jsonwebtoken::{Algorithm, EncodingKey};
-use ring::hmac;
-use ring::rand::SystemRandom;
-use ring::rsa::PublicKeyComponents;
-use ring::signature::{
-    ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _, RSA_PKCS1_SHA256,
-    RSA_PKCS1_SHA384, RSA_PSS_SHA256, RsaEncoding, RsaKeyPair,
-};
+use x509_parser::prelude::FromDer as _;
+use x509_parser::public_key::RSAPublicKey;
 
 struct Pen {
     algorithm: Algorithm,
@@ -53,7 +54,7 @@ impl Signer<Vec<u8>> for Pen {
                     _ => &RSA_PKCS1_SHA256,
                 };
                 let pair = RsaKeyPair::from_der(&self.key).map_err(|_| NotSigned::new())?;
-                let mut signed = vec![0; pair.public().modulus_len()];
+                let mut signed = vec![0; pair.public_modulus_len()];
                 pair.sign(padding, &SystemRandom::new(), message, &mut signed)
                     .map_err(|_| NotSigned::new())?;
                 Ok(signed)
@@ -64,7 +65,7 @@ impl Signer<Vec<u8>> for Pen {
 }
 
 fn elliptic(key: &[u8]) -> Result<EcdsaKeyPair> {
-    EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, key, &SystemRandom::new())
+    EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, key)
         .map_err(|_| Error::from(ErrorKind::InvalidEcdsaKey))
 }
 
@@ -73,8 +74,10 @@ pub(super) fn key_utils() -> KeyUtils {
         rsa_pub_components_from_private_key: |key| {
             let pair = RsaKeyPair::from_der(key);
             let pair = pair.map_err(|_| Error::from(ErrorKind::InvalidKeyFormat))?;
-            let PublicKeyComponents { n, e } = PublicKeyComponents::from(pair.public());
-            Ok((n, e))
+            let public = RSAPublicKey::from_der(pair.public_key().as_ref());
+            let (_, public) = public.map_err(|_| Error::from(ErrorKind::InvalidKeyFormat))?;
+            // DER puts a zero before the modulus, as its sign.
+            Ok((public.modulus[1..].to_vec(), public.exponent.to_vec()))
         },
         ec_pub_components_from_private_key: |key, _| {
             let pair = elliptic(key)?;

@@ -2,7 +2,6 @@
 
 use std::io;
 
-use tokio_rustls::rustls::pki_types::alg_id;
 use tokio_rustls::rustls::{CertificateError, Error, PeerIncompatible, PeerMisbehaved};
 
 /// Completes a cause to a line for the log.
@@ -23,11 +22,11 @@ pub fn why_unsupported(error: &io::Error) -> Option<&'static str> {
         Error::PeerIncompatible(error) => of_hello(error),
         // A client may send only a certificate whose key fits a signature scheme of the server.
         Error::NoCertificatesPresented => Some(with_remedy!(
-            "the client sent no certificate. If it has one, its key may be of an unsupported type, such as P-521"
+            "the client sent no certificate. If it has one, its key may be of an unsupported type, such as a Brainpool curve"
         )),
         Error::PeerMisbehaved(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme) => {
             Some(with_remedy!(
-                "the client signed the handshake with an unsupported scheme, such as P-521 or ECDSA with SHA-512"
+                "the client signed the handshake with an unsupported scheme, such as one with SHA-1"
             ))
         }
         _ => None,
@@ -46,22 +45,10 @@ fn of_certificate(error: &CertificateError) -> Option<&'static str> {
             }
             _ => return None,
         },
-        CertificateError::UnsupportedSignatureAlgorithmContext {
-            signature_algorithm_id,
-            ..
-        } if signature_algorithm_id[..] == *alg_id::ECDSA_SHA512.as_ref() => {
-            with_remedy!("the client certificate is signed with ECDSA and SHA-512")
-        }
         CertificateError::UnsupportedSignatureAlgorithmContext { .. } => {
             with_remedy!(
                 "the client certificate is signed with an unsupported algorithm, such as SHA-1"
             )
-        }
-        CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext {
-            public_key_algorithm_id,
-            ..
-        } if public_key_algorithm_id[..] == *alg_id::ECDSA_P521.as_ref() => {
-            with_remedy!("the client certificate or its CA has a P-521 key")
         }
         CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
             with_remedy!("the client certificate or its CA has a key of an unsupported type")
@@ -79,7 +66,7 @@ const fn of_hello(error: &PeerIncompatible) -> Option<&'static str> {
             with_remedy!("the client offers only unsupported curves, such as P-521")
         }
         PeerIncompatible::NoSignatureSchemesInCommon => with_remedy!(
-            "the client accepts only unsupported signatures, such as ECDSA with SHA-512, or none that fits the key of tls_cert"
+            "the client accepts only unsupported signatures, such as those with SHA-1, or none that fits the key of tls_cert"
         ),
         PeerIncompatible::Tls12NotOffered
         | PeerIncompatible::Tls12NotOfferedOrEnabled
