@@ -76,13 +76,17 @@ def read_whole(request: Callable[..., Any], chats: Sequence[str], limit: int) ->
     assert rows == len(chats)
 
 
-def test_whole_lists(node: Node, parameter: Callable[[str, int], int]) -> None:
-    """Each chat has one unread message."""
+@pytest.mark.parametrize("is_old", [False, True], ids=["recent", "old"])
+def test_whole_lists(node: Node, is_old: bool, parameter: Callable[[str, int], int]) -> None:
+    """Each chat has one unread message. Old messages are in the history files, as after an import."""
     longest = parameter("longest", 6000)
     for count in (longest // 10, longest):
         user, chats = f"support{count}", [f"chat/{count}/{number}" for number in range(count)]
         node.api.join([(user, chat) for chat in chats])
         publish(node, chats)
+        if is_old:
+            node.ctl("erasure", "topic", "chat/other", "--yes")
+            node.ctl("erasure", "flush")
         time.sleep(SETTLE_S)
         phone = device(node, user)
         for name, request in (("HTTP", partial(node.api.chats, user)), ("MQTT", partial(ask, phone))):

@@ -81,7 +81,7 @@ pub fn entries(block: &[u8]) -> Result<Vec<Entry<'_>>, Error> {
 }
 
 /// The place of an entry in a block. The default is before the first one.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Slot {
     topic: Range<usize>,
     position: u64,

@@ -17,6 +17,7 @@
 //! no read returns those, and no new run has them.
 
 mod block;
+mod bookmarks;
 mod budget;
 mod cursor;
 mod directory;
@@ -33,6 +34,7 @@ mod store;
 mod view;
 
 pub use block::{BlockWriter, entries};
+pub use bookmarks::Bookmarks;
 pub use entry::{Entry, ExpiryOf, Order, Selection, Span, Topics};
 pub use error::Error;
 pub use filter::{Found, Verdict};

@@ -8,7 +8,7 @@ use crate::cursor::{Cursor, Merge, merge};
 use crate::directory::Directory;
 use crate::files::Section;
 use crate::run::{Key, Run, TopicHash};
-use crate::{Entry, Error, Found, Selection, Span, Topics, View, entries};
+use crate::{Bookmarks, Entry, Error, Found, Selection, Span, Topics, View};
 
 /// The runs of a section that a scan has not reached yet.
 struct Ahead<'a> {
@@ -192,7 +192,7 @@ pub fn scan_damaged<B>(
 }
 
 /// Visits the entries of one topic from the newest back, each once, until `visit` breaks. Each series must hold all of the topic's messages
-/// above its floor.
+/// above its floor. The reads of one request share their `bookmarks`.
 ///
 /// # Errors
 /// As [`scan`], but a hole is an error only when it is reached.
@@ -200,6 +200,7 @@ pub fn newest_first<B>(
     views: &[View],
     topic: &[u8],
     mut span: Span,
+    bookmarks: &mut Bookmarks,
     mut visit: impl FnMut(&Found<'_>) -> ControlFlow<B>,
 ) -> Result<Option<B>, Error> {
     // Each series serves the positions that those before it did not cover. Those that reach the
@@ -214,6 +215,7 @@ pub fn newest_first<B>(
         readable.above = hole.map_or(readable.above, |it| it.upto);
         span.upto = readable.above;
         let selection = Selection::of_topic(topic, readable);
+        let keys = (selection.start(), (topic, readable.upto));
         let mut visit_all = |entries: Vec<Entry<'_>>| {
             let selected = entries.iter().filter(|entry| selection.includes(entry));
             let visit = |entry| visit(&Found::new(entry, &view.filter));
@@ -226,12 +228,7 @@ pub fn newest_first<B>(
             for number in view.files.candidates(section, topic)?.into_iter().rev() {
                 let run = &view.files.runs[number];
                 if may_have(run, &selection)?
-                    && let Some(result) = blocks_backwards(
-                        run,
-                        selection.start(),
-                        (topic, readable.upto),
-                        &mut visit_all,
-                    )?
+                    && let Some(result) = bookmarks.blocks_backwards(run, keys, &mut visit_all)?
                 {
                     return Ok(Some(result));
                 }
@@ -239,27 +236,6 @@ pub fn newest_first<B>(
         }
         if hole.is_some() {
             return Err(Error::Incomplete);
-        }
-    }
-    Ok(None)
-}
-
-/// Passes the blocks that may have keys from `first` to `last` to `visit`, the last one first, until that returns a result.
-fn blocks_backwards<B>(
-    run: &Run,
-    first: Key<'_>,
-    last: Key<'_>,
-    mut visit: impl FnMut(Vec<Entry<'_>>) -> Option<B>,
-) -> Result<Option<B>, Error> {
-    let index = run.index()?;
-    for number in (index.pages_upto(first).saturating_sub(1)..index.pages_upto(last)).rev() {
-        let page = run.page(&index, number)?;
-        for at in (page.blocks_upto(first).saturating_sub(1)..page.blocks_upto(last)).rev() {
-            let block = run.block(&index, &page.blocks[at])?;
-            let entries = entries(&block).map_err(|_| run.damaged("a block is malformed"))?;
-            if let Some(result) = visit(entries) {
-                return Ok(Some(result));
-            }
         }
     }
     Ok(None)

@@ -16,8 +16,8 @@ use proptest::test_runner::RngSeed;
 use tempfile::TempDir;
 
 use crate::{
-    BlockWriter, Cache, Entry, Error, Found, MergeLimits, Rewrites, Selection, Series, Span, Store,
-    StoreFiles, Suspects, Topics, View, entries, newest_first, scan,
+    BlockWriter, Bookmarks, Cache, Entry, Error, Found, MergeLimits, Rewrites, Selection, Series,
+    Span, Store, StoreFiles, Suspects, Topics, View, entries, newest_first, scan,
 };
 
 const TOPICS: [&str; 6] = ["a", "a/1", "a/10", "a/2", "b", "b/1"];
@@ -195,7 +195,13 @@ fn scanned(views: &[View], selection: Selection<'_>) -> Result<Vec<Message>, Err
 
 fn backwards(views: &[View], topic: &str, span: Span) -> Result<Vec<Message>, Error> {
     let mut found = Vec::new();
-    newest_first(views, topic.as_bytes(), span, collect(&mut found))?;
+    newest_first(
+        views,
+        topic.as_bytes(),
+        span,
+        &mut Bookmarks::default(),
+        collect(&mut found),
+    )?;
     Ok(found)
 }
 
@@ -270,6 +276,16 @@ proptest! {
             let selection = Selection { topics: Topics::Prefix(topic.as_bytes()), span, from_ms, after: Some((&after.topic, after.position)), runs_with_sender: None };
             let selected = in_span().filter(|it| it.topic.starts_with(topic.as_bytes()) && it.time_ms >= from_ms && **it > after);
             prop_assert_eq!(scanned(&views, selection).unwrap(), Vec::from_iter(selected.cloned()));
+        }
+        // One request reads topics in any order, and a topic again from other positions.
+        let mut bookmarks = Bookmarks::default();
+        for topic in TOPICS.iter().chain(TOPICS.iter().rev()) {
+            for span in [span, span, Span::ALL, span] {
+                let mut found = Vec::new();
+                newest_first(&views, topic.as_bytes(), span, &mut bookmarks, collect(&mut found)).unwrap();
+                let selected = expected.iter().rev().filter(|it| it.topic == topic.as_bytes() && span.contains(it.position));
+                prop_assert_eq!(found, Vec::from_iter(selected.cloned()));
+            }
         }
     }
 

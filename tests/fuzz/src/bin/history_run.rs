@@ -8,7 +8,8 @@ use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
 use magpie_history::{
-    Cache, Entry, Found, Selection, Span, Store, StoreFiles, Suspects, newest_first, scan,
+    Bookmarks, Cache, Entry, Found, Selection, Span, Store, StoreFiles, Suspects, newest_first,
+    scan,
 };
 
 /// The path and the bytes of an intact run with three blocks.
@@ -49,7 +50,13 @@ fuzz_target!(|input: &[u8]| {
     let files = StoreFiles::inspect(dir.into(), &Cache::default()).expect("damage is no error");
     let series = files.filtered_by(|| |_| false).series(1);
     let visit = |_: &Found<'_>| ControlFlow::<Infallible>::Continue(());
-    let _ = newest_first(&[series.view()], b"a/1", Span::ALL, visit);
+    let _ = newest_first(
+        &[series.view()],
+        b"a/1",
+        Span::ALL,
+        &mut Bookmarks::default(),
+        visit,
+    );
     let _ = scan(&[series.view()], Selection::of(Span::ALL), visit);
     let suspects = Suspects {
         topics: vec![b"b"],

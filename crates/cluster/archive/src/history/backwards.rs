@@ -5,7 +5,7 @@
 
 use std::ops::ControlFlow;
 
-use magpie_history::{Error, Found, Span, View, newest_first};
+use magpie_history::{Bookmarks, Error, Found, Span, View, newest_first};
 use magpie_state::Position;
 
 use crate::replica::RuleSeries;
@@ -16,10 +16,11 @@ pub(super) fn read<B>(
     views: &[View],
     topic: &[u8],
     mut span: Span,
+    bookmarks: &mut Bookmarks,
     mut visit: impl FnMut(&Found<'_>) -> ControlFlow<B>,
 ) -> Result<Option<B>, Error> {
     if rules.len() == 1 || rules.iter().all(|it| it.qos0.is_empty()) {
-        return newest_first(views, topic, span, visit);
+        return newest_first(views, topic, span, bookmarks, visit);
     }
     while span.above < span.upto {
         let index = Position(span.upto).index();
@@ -29,7 +30,13 @@ pub(super) fn read<B>(
         let mut ordered = Vec::from_iter(rules.iter().zip(views));
         ordered.sort_by_key(|(rule, _)| !rule.qos0.contains(index));
         let ordered = Vec::from_iter(ordered.into_iter().map(|(_, view)| view.clone()));
-        if let Some(result) = newest_first(&ordered, topic, Span { above, ..span }, &mut visit)? {
+        if let Some(result) = newest_first(
+            &ordered,
+            topic,
+            Span { above, ..span },
+            bookmarks,
+            &mut visit,
+        )? {
             return Ok(Some(result));
         }
         span.upto = above;

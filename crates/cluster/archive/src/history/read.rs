@@ -10,7 +10,7 @@ use std::time::Duration;
 use magpie_codec::TopicFilter;
 use magpie_failpoint::Size;
 use magpie_history::{
-    BlockWriter, Entry, Found, Selection, Span, Topics, View, newest_first, scan,
+    BlockWriter, Bookmarks, Entry, Found, Selection, Span, Topics, View, newest_first, scan,
 };
 use magpie_partitions::groups::Groups;
 use magpie_partitions::interface::group_ids::group_of;
@@ -177,6 +177,7 @@ async fn serve(
             later,
             earlier,
             bytes_left: REPLY_BYTES_MAX,
+            bookmarks: Bookmarks::default(),
         };
         request
             .selections
@@ -197,6 +198,7 @@ struct Reader {
     later: Later,
     earlier: Earlier,
     bytes_left: usize,
+    bookmarks: Bookmarks,
 }
 
 impl Reader {
@@ -378,7 +380,8 @@ impl Reader {
             span.upto = span
                 .upto
                 .min(after.map_or(u64::MAX, |(_, position)| position.saturating_sub(1)));
-            backwards::read(&rules, &views, filter.filter().as_bytes(), span, visit)
+            let topic = filter.filter().as_bytes();
+            backwards::read(&rules, &views, topic, span, &mut self.bookmarks, visit)
         } else {
             let (topics, from_ms) = (topics_of(&filter), wanted.from_ms);
             scan(
@@ -453,7 +456,14 @@ fn is_orphan(views: &[View], entry: &Entry<'_>) -> bool {
     let is_present = |it: &Found<'_>| ControlFlow::Break(it.entry().is_some());
     edit.decode(PartitionId(0), original)
         .is_ok_and(|it| it.message.is_blank())
-        && newest_first(views, entry.topic, span, is_present).is_ok_and(|it| it != Some(true))
+        && newest_first(
+            views,
+            entry.topic,
+            span,
+            &mut Bookmarks::default(),
+            is_present,
+        )
+        .is_ok_and(|it| it != Some(true))
 }
 
 /// Whether a window has the message of a topic at a position. Only a window with a period needs its time, and so its entry.
@@ -471,7 +481,9 @@ fn may_read(
         above: position.0 - 1,
         upto: position.0,
     };
-    let time_ms = newest_first(views, topic, span, |it| ControlFlow::Break(it.time_ms))?;
+    let time_ms = newest_first(views, topic, span, &mut Bookmarks::default(), |it| {
+        ControlFlow::Break(it.time_ms)
+    })?;
     Ok(time_ms.is_some_and(|time_ms| covering.any(|it| it.contains(position, time_ms))))
 }
 

@@ -260,6 +260,7 @@ fn a_read_backwards_fails_only_when_it_reaches_a_hole() {
         &[replica.series.view()],
         b"busy",
         Span::ALL,
+        &mut Bookmarks::default(),
         collect(&mut found),
     );
     assert!(matches!(result, Err(Error::Incomplete)));
