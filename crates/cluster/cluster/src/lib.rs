@@ -47,8 +47,8 @@ pub use magpie_archive::{
 };
 pub use magpie_chats::{Hurry, MembershipOutcome, TopicMemberships, WantedTexts};
 pub use magpie_control::{
-    Access, Disk, DownMember, Formats, Healing, Health, Lease, Load, Loads, Members, NodeLoad,
-    Rebuild, Removal, Standing, StoredIdentity, history_dir,
+    Access, Disk, DownMember, FilterChanges, Formats, Healing, Health, Lease, Load, Loads, Members,
+    NodeLoad, Rebuild, Removal, Standing, StoredIdentity, history_dir,
 };
 pub use magpie_delivery::{
     AssignedMessage, AssignmentTail, Fetch, Fetched, Forwarder, Qos0Buffers, Qos0Copies, Queued,

@@ -4,23 +4,24 @@
 
 pub(crate) mod currency;
 pub(crate) mod every_node;
+pub(crate) mod filter_changes;
 pub(crate) mod proposals;
 pub(crate) mod stale_routes;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
-use bytes::Bytes;
 use magpie_codec::ClusterMark;
 use magpie_raft::{ClusterFormat, Observer};
 use magpie_rpc::CallStreams;
-use magpie_state::control::{ControlAnswer, ControlState, MemberState, Service, Settings};
+use magpie_state::control::{ControlState, MemberState, Service, Settings};
 use magpie_state::{HistoryRule, Incarnation, NodeId, NodeIncarnation, Version};
 use magpie_task::OpaqueArc;
 use tokio::sync::watch;
 
+use self::filter_changes::FilterChanges;
 use crate::proto::{ControlIndexReply, ControlIndexRequest};
 use crate::this_node::ThisNode;
 
@@ -48,22 +49,8 @@ struct View {
     has_history_rules: AtomicBool,
     /// The history rules that have restrictions.
     restricting_rules: ArcSwap<Vec<HistoryRule>>,
-    changes: Arc<Changes>,
+    changes: Arc<FilterChanges>,
     incarnations: Arc<ArcSwap<Incarnations>>,
-}
-
-/// Counts the changes of the control state.
-#[derive(Default)]
-struct Changes(AtomicU64);
-
-impl Observer<ControlState> for Changes {
-    fn applied(&self, _: u64, _: &Bytes, _: &ControlAnswer) {
-        self.0.fetch_add(1, Ordering::Release);
-    }
-
-    fn jumped(&self, _: u64) {
-        self.0.fetch_add(1, Ordering::Release);
-    }
 }
 
 impl ControlGroup {
@@ -124,10 +111,9 @@ impl ControlGroup {
             })
     }
 
-    /// A number that increases after each change of the state, and before its index counts as applied. Reading it takes no lock.
-    #[inline]
-    pub fn changes(&self) -> u64 {
-        self.view.changes.0.load(Ordering::Acquire)
+    /// The topics whose routes have changed. The node's subscription table records its changes there too.
+    pub fn changes(&self) -> &Arc<FilterChanges> {
+        &self.view.changes
     }
 
     /// Whether the applied control state makes every CONNECT read its user's topic memberships.

@@ -60,6 +60,7 @@ pub use budget::Budget;
 pub use disk::Disk;
 pub use formats::Formats;
 pub use group::ControlGroup;
+pub use group::filter_changes::FilterChanges;
 pub use health::Health;
 pub use health::lease::Lease;
 pub use identity_file::StoredIdentity;

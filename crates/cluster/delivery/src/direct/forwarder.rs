@@ -6,14 +6,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use arc_swap::ArcSwap;
 use magpie_codec::{QoS, TopicFilter, TopicName};
-use magpie_control::{ControlGroup, ControlPlane, Members};
+use magpie_control::{ControlGroup, ControlPlane, FilterChanges, Members};
 use magpie_partitions::interface::group_ids::CONTROL;
 use magpie_partitions::{Direct, DirectOutcome, Partitions, ShareTarget, TopicRoutes};
 use magpie_router::{Affinity, FilterMap, ShareRoute};
 use magpie_state::control::ControlState;
 use magpie_state::{NodeId, NodeIncarnation, RuleSet, Version};
-use parking_lot::Mutex;
 use smallvec::SmallVec;
 
 use crate::direct::link::{Links, Targets};
@@ -30,7 +30,7 @@ pub struct Forwarder {
     control: ControlGroup,
     members: Members,
     links: Links,
-    filters: Arc<Mutex<DirectFilters>>,
+    filters: Arc<ArcSwap<DirectFilters>>,
     /// Counts redirects. They take turns of their own, because advancing a group's round robin would skip nodes.
     redirects: Arc<AtomicUsize>,
 }
@@ -118,7 +118,7 @@ impl Forwarder {
         targets
     }
 
-    /// Looks up the routes of a topic, for a cache. Read the [version](Self::routes_version) first.
+    /// Looks up the routes of a topic, for a cache. Read the generation of the [changes](Self::changes) first.
     pub fn routes_of(&self, topic: &TopicName) -> TopicRoutes {
         self.control.state(|state| {
             let mut shares = Some(Vec::new());
@@ -212,17 +212,16 @@ impl Forwarder {
             })
     }
 
-    /// A number that increases whenever a route may have changed, before any node learns that this one has applied the change.
-    #[inline]
+    /// Tells which routes have changed, before any node learns that this one has applied the change.
     #[must_use]
-    pub fn routes_version(&self) -> u64 {
+    pub fn changes(&self) -> &Arc<FilterChanges> {
         self.control.changes()
     }
 
     /// Whether the operator has configured the direct class for QoS 1 and 2 messages to `topic`.
     #[must_use]
     pub fn is_direct(&self, topic: &TopicName) -> bool {
-        let direct = self.filters.lock();
+        let direct = self.filters.load();
         !direct.texts.is_empty() && direct.filters.any_match(topic)
     }
 
@@ -235,7 +234,7 @@ impl Forwarder {
     /// The filters of the direct class. Their QoS 1 and 2 messages bypass the logs, and so history and sinks.
     #[must_use]
     pub fn filters(&self) -> Vec<TopicFilter> {
-        let direct = self.filters.lock();
+        let direct = self.filters.load();
         let texts = direct.texts.iter().map(String::as_str);
         texts.flat_map(TopicFilter::try_from).collect()
     }
@@ -255,7 +254,9 @@ impl Forwarder {
                 gone.retain(|node| !state.is_up(*node));
                 state.settings().direct_filters.clone()
             });
-            self.filters.lock().follow(filters);
+            if filters != self.filters.load().texts {
+                self.filters.store(Arc::new(DirectFilters::new(filters)));
+            }
             gone.into_iter().for_each(|node| self.links.forget(node));
             if applied.changed().await.is_err() {
                 std::future::pending::<()>().await;
@@ -288,10 +289,7 @@ struct DirectFilters {
 }
 
 impl DirectFilters {
-    fn follow(&mut self, texts: Vec<String>) {
-        if texts == self.texts {
-            return;
-        }
+    fn new(texts: Vec<String>) -> Self {
         let mut filters = FilterMap::new();
         for filter in texts
             .iter()
@@ -300,6 +298,6 @@ impl DirectFilters {
             // The list is short, and was validated when it was set.
             let _ = filters.insert(&filter, ());
         }
-        *self = Self { texts, filters };
+        Self { texts, filters }
     }
 }

@@ -123,7 +123,7 @@ pub struct Direct {
     pub shares: Vec<ShareTarget>,
 }
 
-/// The routes of a topic. They are valid while `Forwarder::routes_version` stays the same.
+/// The routes of a topic. They are valid until one of `Forwarder::changes` concerns it.
 #[derive(Debug, Default)]
 pub struct TopicRoutes {
     /// Another node has a non-shared subscriber, or a sink may have to count the message as skipped.

@@ -28,11 +28,7 @@ use crate::metrics::{DropCause, Metrics};
 pub(crate) struct Deliverer {
     subscribers: Arc<Subscribers>,
     cache: MatchCache<TopicMatch>,
-    /// The version of the routes in `cache`, if it has any.
-    routes_version: u64,
     groups: MatchCache<LocalGroup>,
-    /// The version of the routes in `groups`.
-    groups_version: u64,
     wakes: Wakes,
     dropped: Dropped,
     metrics: Arc<Metrics>,
@@ -120,9 +116,7 @@ impl Deliverer {
         Self {
             subscribers,
             cache: MatchCache::new(cache),
-            routes_version: 0,
             groups: MatchCache::new(cache),
-            groups_version: 0,
             wakes: Wakes::default(),
             dropped: Dropped::default(),
             metrics,
@@ -147,7 +141,7 @@ impl Deliverer {
     /// Looks up the current subscribers of `topic`.
     pub(crate) fn find(&mut self, topic: &TopicName) -> Arc<TopicMatch> {
         let subscribers = &self.subscribers;
-        let generation = subscribers.generation();
+        let generation = subscribers.changes.generation();
         let has_changed = |since| subscribers.changes.concern_topic(topic, since);
         let find = || subscribers.find(topic);
         self.cache
@@ -157,12 +151,7 @@ impl Deliverer {
     /// Like [`find`](Self::find), with the routes to other nodes and share groups. They share the cache, so a deliverer must use only one of them.
     pub(crate) fn find_routed(&mut self, topic: &TopicName, cluster: &Cluster) -> Arc<TopicMatch> {
         let subscribers = &self.subscribers;
-        let routes_version = cluster.direct.routes_version();
-        if routes_version != self.routes_version {
-            self.routes_version = routes_version;
-            self.cache.clear();
-        }
-        let generation = subscribers.generation();
+        let generation = subscribers.changes.generation();
         let has_changed = |since| subscribers.changes.concern_topic(topic, since);
         let find = || {
             let (mut found, bytes) = subscribers.find(topic);
@@ -264,11 +253,6 @@ impl Deliverer {
         published: Published<'_>,
         redirect: impl FnOnce() -> Option<ShareTarget>,
     ) -> Option<ShareTarget> {
-        let routes_version = cluster.direct.routes_version();
-        if routes_version != self.groups_version {
-            self.groups_version = routes_version;
-            self.groups.clear();
-        }
         let is_in_order = || cluster.direct.is_in_order(filter);
         self.deliver_to_any_member(filter, published, is_in_order, redirect)
     }
@@ -311,7 +295,7 @@ impl Deliverer {
                 bytes,
             )
         };
-        let generation = subscribers.generation();
+        let generation = subscribers.changes.generation();
         let has_changed = |since| subscribers.changes.concern_filter(filter, since);
         let cached = self
             .groups

@@ -3,11 +3,10 @@
 //! `subscribe` writes the table, and `fan_out` reads it for each message. It holds connected clients only; the subscriptions of offline sessions are
 //! in their partitions.
 
-mod changes;
-
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use magpie_cluster::TopicRoutes;
+use magpie_cluster::{FilterChanges, TopicRoutes};
 use magpie_codec::{QoS, ReasonCode, SubscriptionOptions, TopicFilter, TopicName};
 use magpie_failpoint::Size;
 use magpie_inbox::Grant;
@@ -17,7 +16,6 @@ use magpie_state::{ClientId, PartitionId, Position, partition_of};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use smallvec::SmallVec;
 
-use self::changes::Changes;
 use crate::delivery::positions::{Indexes, TailPositions};
 use crate::delivery::samplers::Samplers;
 use crate::handle::Handle;
@@ -32,11 +30,12 @@ const FEW_MEMBERS_MAX: usize = 32;
 const INSERTS_MAX: Size<usize> = Size::new(128, "cache", 2);
 
 /// The node's subscriptions. Connection tasks write them in batches. Delivering tasks read them
-/// through a cache, and ask [`Changes`] whether an entry is still valid.
+/// through a cache, and ask [`FilterChanges`] whether an entry is still valid.
 #[derive(Debug)]
 pub(crate) struct Subscribers {
     table: RwLock<Table>,
-    pub(crate) changes: Changes,
+    pub(crate) changes: Arc<FilterChanges>,
+    writes: AtomicU64,
     pub(crate) positions: TailPositions,
     /// The filters of operators who have a topic tree open.
     pub(crate) samplers: Samplers,
@@ -141,10 +140,11 @@ pub(crate) struct Inserted {
 }
 
 impl Subscribers {
-    pub(crate) fn new(partitions: u16) -> Self {
+    pub(crate) fn new(partitions: u16, changes: Arc<FilterChanges>) -> Self {
         Self {
             table: RwLock::default(),
-            changes: Changes::default(),
+            changes,
+            writes: AtomicU64::new(0),
             positions: TailPositions::new(partitions),
             samplers: Samplers::default(),
         }
@@ -238,8 +238,8 @@ impl Subscribers {
     }
 
     /// The number of writes to the table.
-    pub(crate) fn generation(&self) -> u64 {
-        self.changes.generation()
+    pub(crate) fn writes(&self) -> u64 {
+        self.writes.load(Ordering::SeqCst)
     }
 
     /// Returns the receivers of a topic, and their size in bytes for the cache.
@@ -448,6 +448,7 @@ impl Subscribers {
         let table = self.table.write();
         // The record comes first: a reader that sees it waits for the lock, and finds the change.
         self.changes.record(filters);
+        self.writes.fetch_add(1, Ordering::SeqCst);
         table
     }
 }

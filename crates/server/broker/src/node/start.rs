@@ -56,7 +56,10 @@ pub(super) fn build_shared(
     let checker = Arc::new(checker.map_err(Error::PublishCheck)?);
     let metrics = Arc::new(Metrics::register());
     let clients = Clients {
-        subscribers: Arc::new(Subscribers::new(cluster.partitions())),
+        subscribers: Arc::new(Subscribers::new(
+            cluster.partitions(),
+            Arc::clone(cluster.direct.changes()),
+        )),
         registry: Arc::new(Registry::new()),
         listeners: Arc::clone(&access.listeners),
         metrics: Arc::clone(&metrics),

@@ -47,7 +47,7 @@ impl Totals {
             clients: clients.registry.attached_count(),
             subscriptions: clients.subscribers.count(),
             filters: clients.subscribers.filters(),
-            table_writes: clients.subscribers.generation(),
+            table_writes: clients.subscribers.writes(),
         }
     }
 }

@@ -42,14 +42,14 @@ pub(crate) async fn run(
     let mut ticks = magpie_task::ticks(POLL_EVERY);
     let mut due_at = Instant::now();
     let mut heard_by = HashSet::new();
-    let mut generation = 0;
+    let mut writes = 0;
     while stop.run_until_cancelled(ticks.tick()).await.is_some() {
         let is_due = Instant::now() >= due_at;
-        let is_changed = clients.subscribers.generation() != generation;
+        let is_changed = clients.subscribers.writes() != writes;
         if !is_due && !is_changed {
             continue;
         }
-        generation = clients.subscribers.generation();
+        writes = clients.subscribers.writes();
         let messages = messages(&cluster.loads.all());
         let mut audience = HashSet::new();
         for message in &messages {

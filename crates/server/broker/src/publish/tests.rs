@@ -15,7 +15,7 @@ fn publisher() -> Publisher {
     let handle = Handle::connected(1, "c", 0);
     let metrics = Arc::new(Metrics::register());
     let deliverer = Deliverer::new(
-        Arc::new(Subscribers::new(8)),
+        Arc::new(Subscribers::new(8, Arc::default())),
         CacheLimits::default(),
         metrics,
         Default::default(),

@@ -16,7 +16,7 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        let subscribers = Arc::new(Subscribers::new(8));
+        let subscribers = Arc::new(Subscribers::new(8, Arc::default()));
         let metrics = Arc::new(Metrics::register());
         Self {
             deliverer: Deliverer::new(

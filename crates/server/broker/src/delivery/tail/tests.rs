@@ -29,7 +29,7 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        let subscribers = Arc::new(Subscribers::new(PARTITIONS));
+        let subscribers = Arc::new(Subscribers::new(PARTITIONS, Arc::default()));
         let metrics = Arc::new(Metrics::register());
         Self {
             deliverer: Deliverer::new(
