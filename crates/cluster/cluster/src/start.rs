@@ -344,6 +344,7 @@ fn add_services(
         ..
     } = &cluster.partitions;
     let partitions = PartitionService {
+        config: Arc::clone(&cluster.partitions.config),
         groups: groups.clone(),
         feeds: cluster.feeds.clone(),
         sinks: cluster.sinks.clone(),

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use magpie_codec::{QoS, TopicFilter};
 use magpie_control::{ControlPlane, Members};
-use magpie_partitions::stream::Done;
+use magpie_partitions::stream::{Done, Rider};
 use magpie_partitions::{Committed, Error, Partitions, ShareMember};
 use magpie_state::{PartitionId, Record, ShareSession};
 use magpie_task::Backoff;
@@ -107,6 +107,11 @@ impl Shares {
             }
             outcome
         })
+    }
+
+    /// Lets the node's other batches to `partition` carry completions.
+    pub fn carry(&self, partition: PartitionId, completions: Rider) {
+        self.partitions.stream(partition).carry(completions);
     }
 
     /// Commits share group records in `partition` other than joins, and retries until that succeeds; the records are idempotent. Each exception

@@ -64,7 +64,12 @@ pub async fn uncancelled<T: Send + 'static>(
 
 /// Proposes a command and returns its index once it is applied locally. Returns `None` if it may not have committed.
 pub async fn propose(group: &Partition, command: &PartitionCommand) -> Option<u64> {
-    let proposal = tokio::time::timeout(PROPOSE_WITHIN, group.propose(command.encode()));
+    propose_encoded(group, command.encode()).await
+}
+
+/// As [`propose`], for an encoded command.
+pub async fn propose_encoded(group: &Partition, command: bytes::Bytes) -> Option<u64> {
+    let proposal = tokio::time::timeout(PROPOSE_WITHIN, group.propose(command));
     proposal.await.ok()?.ok().map(|(index, _)| index)
 }
 

@@ -14,7 +14,7 @@ mod overdue;
 mod refusals;
 mod sender;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use magpie_raft::ClusterFormat;
@@ -95,6 +95,9 @@ impl Done {
 /// Called once with the outcome, usually from another task; must not block.
 pub type OnDone = Box<dyn FnOnce(Done) + Send>;
 
+/// Takes a control record that needs no commit of its own, if there is one; must not block.
+pub type Rider = Box<dyn Fn() -> Option<Record> + Send + Sync>;
+
 /// Encoded records to submit to a stream.
 pub struct Records {
     /// They are committed together and in this order.
@@ -127,6 +130,7 @@ pub struct Stream {
     overdue: Arc<Overdue>,
     held: Arc<Held>,
     refusals: Arc<MemoryRefusals>,
+    rider: Arc<OnceLock<Rider>>,
     batches: watch::Receiver<Batches>,
 }
 
@@ -169,7 +173,7 @@ impl Stream {
             Arc::clone(&overdue),
             progress,
         );
-        let refusals = Arc::clone(&sender.refusals);
+        let (refusals, rider) = (Arc::clone(&sender.refusals), Arc::clone(&sender.rider));
         magpie_task::spawn(sender.run());
         Self {
             partition,
@@ -181,8 +185,15 @@ impl Stream {
             overdue,
             held: Arc::default(),
             refusals,
+            rider,
             batches,
         }
+    }
+
+    /// Asks `rider` for a record whenever a small batch is built. That record is resent with its batch until it commits, so it precedes
+    /// everything that is submitted after it was taken. Only the first call has an effect.
+    pub fn carry(&self, rider: Rider) {
+        self.rider.get_or_init(|| rider);
     }
 
     /// Resolves when the batches that are in flight now have been answered, the stream has ended, or its partition is unavailable.

@@ -4,6 +4,7 @@
 //! applied. Deduplication is left to the state machine, and retries to the sender.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,10 +16,10 @@ use magpie_control::{ControlGroup, Members};
 use magpie_delivery::share;
 use magpie_delivery::tail::Feeds;
 use magpie_partitions::groups::Groups;
-use magpie_partitions::proto;
 use magpie_partitions::query::{BATCH_QUERIES_MAX, Query, combine_results, partition_id};
 use magpie_partitions::replica_task::Partition;
 use magpie_partitions::stream::{Appended, check, propose_append};
+use magpie_partitions::{Config, proto};
 use magpie_raft::ProposeError;
 use magpie_rpc::Peer;
 use magpie_state::{NodeId, NodeIncarnation, PartitionId};
@@ -34,6 +35,7 @@ const ANSWERS: usize = 64;
 /// Serves other nodes' requests for the partitions that have a local replica.
 #[derive(Clone)]
 pub(crate) struct PartitionService {
+    pub(crate) config: Arc<Config>,
     pub(crate) groups: Groups,
     pub(crate) feeds: Feeds,
     pub(crate) sinks: Sinks,
@@ -143,7 +145,7 @@ service! {
         let proto::DealtRequest { partition, after } = request.into_inner();
         let partition = partition_id(partition)?;
         let group = self.replica(partition)?;
-        let chunks = share::serve_assignments(group, reader, after, self.stop.clone());
+        let chunks = share::serve_assignments(group, Arc::clone(&self.config), reader, after, self.stop.clone());
         Ok(Response::new(Box::pin(ReceiverStream::new(chunks))))
     }
 

@@ -3,13 +3,14 @@
 //! A node with a current replica reads its own state. Any other node streams the assignments from the partition's leader, whose side is
 //! [`serve_assignments`]. Assignments name positions only; the messages come from the node's cache of the log, or are fetched.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_codec::{QoS, TopicFilter};
 use magpie_failpoint::Size;
 use magpie_partitions::interface::group_ids::group_of;
-use magpie_partitions::proto;
 use magpie_partitions::replica_task::Partition;
+use magpie_partitions::{Config, proto};
 use magpie_rpc::MESSAGE_BYTES_MAX;
 use magpie_state::partition::{Assigned, PartitionState};
 use magpie_state::{JoinId, LogMessage, NodeId, NodeIncarnation, PartitionId, Position};
@@ -19,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
 use super::Shares;
+use super::windows::Windows;
 
 const LOG: &str = "magpie_cluster::share::assignments";
 
@@ -42,6 +44,15 @@ pub struct AssignmentTail {
     returned: Returned,
     /// The open stream from a remote leader, and that leader.
     remote: Option<(Streaming<proto::DealtChunk>, NodeId)>,
+}
+
+/// The result of one read.
+struct Read {
+    assigned: Vec<Assigned>,
+    /// The log index up to which the assignments are complete.
+    upto: u64,
+    /// Whether the dispatcher may wait for the completion of any of them.
+    is_awaited: bool,
 }
 
 /// The last assignment that a tail has returned. If a stream breaks between the chunks of one read,
@@ -78,14 +89,15 @@ impl AssignmentTail {
         }
     }
 
-    /// Waits for new assignments, and returns them in the order in which they were made. Returns `None` when the node stops.
-    pub async fn next(&mut self) -> Option<Vec<AssignedMessage>> {
+    /// Waits for new assignments, and returns them in the order in which they were made. Also returns whether later assignments may wait for
+    /// their completions. Returns `None` when the node stops.
+    pub async fn next(&mut self) -> Option<(Vec<AssignedMessage>, bool)> {
         let stop = self.shares.partitions.stop.clone();
         loop {
             tokio::select! {
                 () = stop.cancelled() => return None,
-                assigned = self.read() => {
-                    let (assigned, upto) = assigned?;
+                read = self.read() => {
+                    let Read { assigned, upto, is_awaited } = read?;
                     let mut messages = tokio::select! {
                         () = stop.cancelled() => return None,
                         messages = self.with_messages(assigned) => messages,
@@ -93,15 +105,14 @@ impl AssignmentTail {
                     self.after = self.after.max(upto);
                     messages.retain(|it| self.returned.advance(&it.assigned));
                     if !messages.is_empty() {
-                        return Some(messages);
+                        return Some((messages, is_awaited));
                     }
                 }
             }
         }
     }
 
-    /// Returns the next assignments, and the log index up to which they are complete.
-    async fn read(&mut self) -> Option<(Vec<Assigned>, u64)> {
+    async fn read(&mut self) -> Option<Read> {
         let (groups, local) = (
             self.shares.partitions.groups.clone(),
             self.shares.partitions.local,
@@ -112,8 +123,9 @@ impl AssignmentTail {
             replicas_changed.mark_unchanged();
             if let Some(group) = groups.current(partition) {
                 self.remote = None;
+                let config = &self.shares.partitions.config;
                 tokio::select! {
-                    assigned = next_assignments(&group, local, self.after) => return Some(assigned),
+                    read = next_assignments(&group, config, local, self.after) => return Some(read),
                     () = group.stopped() => {}
                     _ = replicas_changed.changed() => {}
                 }
@@ -133,7 +145,7 @@ impl AssignmentTail {
         }
     }
 
-    async fn read_remote(&mut self) -> Option<(Vec<Assigned>, u64)> {
+    async fn read_remote(&mut self) -> Option<Read> {
         let asking = self.shares.partitions.asking();
         let group = group_of(self.partition);
         if self.remote.is_none() {
@@ -217,22 +229,30 @@ fn pair(assigned: Vec<Assigned>, items: Vec<LogMessage>) -> Vec<AssignedMessage>
     assigned.into_iter().map(with_message).collect()
 }
 
-/// Waits until a node has assignments above the log index `after`, and returns them with the index up to which they are complete.
+/// Waits until a node has assignments above the log index `after`.
 async fn next_assignments(
     group: &Partition,
+    config: &Config,
     holder: NodeIncarnation,
     after: u64,
-) -> (Vec<Assigned>, u64) {
+) -> Read {
     let mut applied = group.watch_applied();
     loop {
         applied.mark_unchanged();
-        let (assigned, upto, _) = group.with_state(|state: &PartitionState| {
-            state
-                .share_groups()
-                .assigned_to(holder, after, ASSIGNMENTS_PER_READ.get())
+        let read = group.with_state(|state: &PartitionState| {
+            let groups = state.share_groups();
+            let (assigned, upto, _) = groups.assigned_to(holder, after, ASSIGNMENTS_PER_READ.get());
+            (!assigned.is_empty()).then(|| {
+                let windows = Windows::new(state, config.settings.get().share_window);
+                Read {
+                    is_awaited: assigned.iter().any(|it| windows.awaits(it)),
+                    assigned,
+                    upto,
+                }
+            })
         });
-        if !assigned.is_empty() {
-            return (assigned, upto);
+        if let Some(read) = read {
+            return read;
         }
         if applied.changed().await.is_err() {
             // The Raft group has stopped; the caller watches for that.
@@ -244,6 +264,7 @@ async fn next_assignments(
 /// Streams assignments to a node without a replica, until either side ends the stream.
 pub fn serve_assignments(
     group: Partition,
+    config: Arc<Config>,
     reader: NodeIncarnation,
     mut after: u64,
     stop: CancellationToken,
@@ -251,14 +272,14 @@ pub fn serve_assignments(
     let (chunks, sent) = mpsc::channel(CHUNKS_MAX);
     magpie_task::spawn(async move {
         loop {
-            let (assigned, upto) = tokio::select! {
+            let read = tokio::select! {
                 () = stop.cancelled() => return,
                 () = group.stopped() => return,
                 () = chunks.closed() => return,
-                assigned = next_assignments(&group, reader, after) => assigned,
+                read = next_assignments(&group, &config, reader, after) => read,
             };
             // Each deal has a copy of its filter, so only one chunk is converted at a time.
-            let mut rest = assigned.into_iter();
+            let mut rest = read.assigned.into_iter();
             while rest.len() > 0 {
                 let mut bytes = 0;
                 let fitting = rest.as_slice().iter().take_while(|it| {
@@ -269,13 +290,18 @@ pub fn serve_assignments(
                 let count = fitting.count();
                 let deals = rest.by_ref().take(count).map(to_proto).collect();
                 // Only the last chunk advances the index, so a reader that loses the stream requests all of them again.
-                let upto = if rest.len() == 0 { upto } else { after };
-                let chunk = proto::DealtChunk { upto, deals };
+                let upto = if rest.len() == 0 { read.upto } else { after };
+                let may_wait = !read.is_awaited;
+                let chunk = proto::DealtChunk {
+                    upto,
+                    deals,
+                    may_wait,
+                };
                 if chunks.send(Ok(chunk)).await.is_err() {
                     return;
                 }
             }
-            after = upto;
+            after = read.upto;
         }
     });
     sent
@@ -293,9 +319,13 @@ fn to_proto(assigned: Assigned) -> proto::Dealt {
 }
 
 /// Returns `None` if any assignment is invalid. Skipping it would leave its message with a member that never receives it.
-fn from_chunk(chunk: proto::DealtChunk) -> Option<(Vec<Assigned>, u64)> {
+fn from_chunk(chunk: proto::DealtChunk) -> Option<Read> {
     let deals: Option<_> = chunk.deals.into_iter().map(from_proto).collect();
-    Some((deals?, chunk.upto))
+    Some(Read {
+        assigned: deals?,
+        upto: chunk.upto,
+        is_awaited: !chunk.may_wait,
+    })
 }
 
 fn from_proto(assigned: proto::Dealt) -> Option<Assigned> {
@@ -369,8 +399,13 @@ mod tests {
             qos,
             ..proto::Dealt::default()
         };
-        let count =
-            |deals| from_chunk(proto::DealtChunk { upto: 9, deals }).map(|(deals, _)| deals.len());
+        let count = |deals| {
+            from_chunk(proto::DealtChunk {
+                deals,
+                ..Default::default()
+            })
+            .map(|it| it.assigned.len())
+        };
         assert_eq!(count(vec![with_qos(1), with_qos(2)]), Some(2));
         assert_eq!(count(vec![with_qos(1), with_qos(3)]), None);
     }

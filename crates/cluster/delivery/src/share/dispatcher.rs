@@ -14,11 +14,11 @@ use magpie_failpoint::Size;
 use magpie_metrics::{Gauge, Metric};
 use magpie_partitions::index::PartitionIndex;
 use magpie_partitions::leader_gauges::LeaderGauges;
-use magpie_partitions::replica_task::{Partition, propose};
+use magpie_partitions::replica_task::{Partition, propose_encoded};
 use magpie_state::partition::{
     GroupAssignments, OrderedAssignments, PartitionCommand, PartitionState, ShareGroup,
 };
-use magpie_state::{PartitionId, Position, ShareGroupId};
+use magpie_state::{NodeId, PartitionId, Position, ShareGroupId};
 use tokio::time::Instant;
 
 use super::Shares;
@@ -38,6 +38,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(10);
 const WAIT_MAX: Duration = Duration::from_millis(500);
 /// The most assignments in one proposal.
 const ASSIGNMENTS_MAX: usize = 8192;
+/// A proposal with more assignments probably concerns every follower.
+const ASSIGNEES_CHECKED_MAX: usize = 8;
 /// The most bytes of topics in one proposal for ordered groups.
 const TOPIC_BYTES_MAX: Size<usize> = Size::new(512 << 10, "queue page", 40);
 /// The memory for the queues of all groups, unless the node has little.
@@ -159,12 +161,32 @@ impl Dispatcher {
                 assignments: ordered,
             });
             for command in assignments.into_iter().chain(ordered) {
+                let encoded = command.encode();
+                if let Some(nodes) = self.assignees(&command) {
+                    let feed = self.parts.feeds.of(self.partition);
+                    feed.address(encoded.clone(), nodes);
+                }
                 // The outcome of a failed proposal is unknown, so a new dispatcher starts from the state.
-                if propose(&self.group, &command).await.is_none() {
+                if propose_encoded(&self.group, encoded).await.is_none() {
                     return;
                 }
             }
         }
+    }
+
+    /// The nodes of the members that a command assigns messages to; `None` unless it assigns only a few.
+    fn assignees(&self, command: &PartitionCommand) -> Option<Vec<NodeId>> {
+        let PartitionCommand::Assign { assignments } = command else {
+            return None;
+        };
+        let assignments = assignments.iter().flat_map(|it| &it.assignments);
+        if assignments.clone().nth(ASSIGNEES_CHECKED_MAX).is_some() {
+            return None;
+        }
+        self.group.with_state(|state| {
+            let members = assignments.map(|it| state.share_groups().member(it.member));
+            members.map(|it| Some(it?.1.at()?.stream.node)).collect()
+        })
     }
 
     /// Reads the newly applied log entries. Returns `None` if the replica has stopped.

@@ -4,8 +4,9 @@
 //! partition. So once the assignments of a partition take a part of its memory, its connections divide that part equally. A member can
 //! always have one message.
 
+use magpie_codec::QoS;
 use magpie_state::partition::{
-    ASSIGNMENT_BYTES, PartitionState, ShareGroup, ShareGroups, ShareMember,
+    ASSIGNMENT_BYTES, Assigned, PartitionState, ShareGroup, ShareGroups, ShareMember,
 };
 
 /// A partition's equal share of memory divided by this is the memory from which windows shrink. Assignments take at most about twice that.
@@ -61,6 +62,15 @@ impl<'a> Windows<'a> {
         free.max(usize::from(self.with_capacity(group).any(is_idle)))
     }
 
+    /// Whether later assignments may wait for the completion of this one, which must then be reported at once.
+    pub(super) fn awaits(&self, assigned: &Assigned) -> bool {
+        let joined = self.groups.member(assigned.join_id);
+        assigned.qos == QoS::ExactlyOnce
+            || joined.is_none_or(|(group, member)| {
+                group.is_in_order() || member.open_count() * 2 >= self.window_of(member)
+            })
+    }
+
     fn window_of(&self, member: &ShareMember) -> usize {
         let fitting = self
             .part_of(member)
@@ -75,7 +85,6 @@ impl<'a> Windows<'a> {
 
 #[cfg(test)]
 mod tests {
-    use magpie_codec::QoS;
     use magpie_state::Position;
     use magpie_state::partition::{
         Assignment, GroupAssignments, MemoryShare, PartitionCommand, PartitionLimits,

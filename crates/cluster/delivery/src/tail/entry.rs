@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use magpie_codec::TopicName;
 use magpie_state::partition::{PartitionCommand, Queueable, Skip, queueable};
-use magpie_state::{LogMessage, PartitionId, Position};
+use magpie_state::{LogMessage, PartitionId, Position, Record};
 
 /// An entry with more messages probably has a subscriber on every node, so their topics are not checked.
 const TOPICS_CHECKED_MAX: u32 = 4;
@@ -85,14 +85,15 @@ pub(super) fn items_at(
 }
 
 /// Whether anything on a node may wait for a command. Only subscribers wait for messages that change no state, unless these come from an
-/// outbox, which has a [barrier](super::barrier).
+/// outbox, which has a [barrier](super::barrier). Only the leader waits for the completions of share groups.
 pub(super) fn is_awaited(command: &Bytes, has_subscriber: impl Fn(&TopicName) -> bool) -> bool {
     let Ok(PartitionCommand::Append(append)) = PartitionCommand::decode(command) else {
         return true;
     };
-    append.has_control
-        || append.stream.is_outbox()
+    let changes_state = |it: Record| it.must_read() && !matches!(it, Record::ShareDone { .. });
+    append.stream.is_outbox()
         || append.count > TOPICS_CHECKED_MAX
+        || append.has_control && append.records().any(changes_state)
         || (append.deliverable()).any(|(_, it)| has_subscriber(&it.message.topic))
 }
 

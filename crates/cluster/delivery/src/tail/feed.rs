@@ -43,6 +43,8 @@ pub struct Feed {
     pub(super) access: OnceLock<RawAccess>,
     /// Its routes tell which followers have subscribers.
     control: OnceLock<RaftGroup<ControlState>>,
+    /// The last command that was [addressed](Self::address), and the only nodes that wait for it.
+    addressed: Mutex<(Bytes, Vec<NodeId>)>,
 }
 
 #[derive(Default)]
@@ -101,6 +103,7 @@ impl Default for Feed {
             hold: Arc::new(AtomicU64::new(u64::MAX)),
             access: OnceLock::new(),
             control: OnceLock::new(),
+            addressed: Mutex::default(),
         }
     }
 }
@@ -132,6 +135,11 @@ impl Observer<PartitionState> for Feed {
     }
 
     fn is_awaited_on(&self, follower: NodeId, command: &Bytes) -> bool {
+        if let (addressed, nodes) = &*self.addressed.lock()
+            && addressed == command
+        {
+            return nodes.contains(&follower);
+        }
         self.control.get().is_none_or(|control| {
             entry::is_awaited(command, |topic| {
                 control.with_state(|state| state.routes().nodes_for(topic).contains(&follower))
@@ -149,6 +157,11 @@ pub(super) enum Fed {
 }
 
 impl Feed {
+    /// Says that only these nodes wait for a command, before the leader proposes it. The other followers then get no notice of its commit.
+    pub(crate) fn address(&self, command: Bytes, nodes: Vec<NodeId>) {
+        *self.addressed.lock() = (command, nodes);
+    }
+
     /// The lowest index that a reader has yet to read. It holds back the purge of the log.
     pub fn hold(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.hold)

@@ -198,4 +198,12 @@ fn only_subscribers_wait_for_a_few_messages_of_a_node_that_change_no_state() {
         false
     ));
     assert!(entry::is_awaited(&tick(), |_| false));
+    let completion = PartitionCommand::Append(Append {
+        stream: node,
+        seq: 1,
+        has_control: true,
+        count: 1,
+        records: EncodedRecords::of(&[Record::ShareDone { done: Vec::new() }]).into_bytes(),
+    });
+    assert!(!entry::is_awaited(&completion.encode(), |_| false));
 }

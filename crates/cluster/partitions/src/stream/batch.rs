@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use magpie_failpoint::Size;
 use magpie_state::partition::{Attached, Outcome};
-use magpie_state::{ClientId, Position};
+use magpie_state::{ClientId, EncodedRecords, Position};
 use tokio::time::Instant;
 
 use super::append::PendingWill;
-use super::{Done, Item, OnDone};
+use super::{Done, Item, OnDone, Rider};
 use crate::{Committed, Exception};
 
 /// Maximum size of a batch, unless it holds a single larger submission.
@@ -17,6 +17,8 @@ const BATCH_BYTES: Size<usize> = Size::new(256 << 10, "log segment", 4 << 10);
 /// Maximum number of records in a batch.
 const BATCH_RECORDS: u32 = 8192;
 const _: () = assert!(BATCH_RECORDS <= magpie_state::RECORDS_PER_BATCH_MAX);
+/// A batch with more records carries no [`Rider`]. Every replica would have to decode them all, which costs more than a commit.
+const CARRIER_RECORDS_MAX: u32 = 64;
 
 pub(super) struct Batch {
     pub(super) seq: u64,
@@ -89,6 +91,19 @@ impl Batch {
             members,
             sent: Instant::now(),
         })
+    }
+
+    /// Appends the rider's record, unless the batch is large. Nobody is told its outcome.
+    pub(super) fn carry(&mut self, rider: &Rider) {
+        if self.count <= CARRIER_RECORDS_MAX
+            && let Some(record) = rider()
+        {
+            magpie_failpoint::case!("a completion travels with a batch");
+            self.parts
+                .extend(EncodedRecords::of(&[record]).into_parts());
+            self.count += 1;
+            self.has_control = true;
+        }
     }
 
     /// The concatenated records.

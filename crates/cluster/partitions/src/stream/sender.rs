@@ -9,7 +9,7 @@
 //! ```
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use magpie_failpoint::fail_point;
@@ -24,7 +24,7 @@ use super::append::{Appended, PendingWill, propose_parts};
 use super::batch::{Batch, Member};
 use super::overdue::Overdue;
 use super::refusals::MemoryRefusals;
-use super::{Batches, Done, Item};
+use super::{Batches, Done, Item, Rider};
 use crate::index::PartitionIndex;
 use crate::interface::group_ids::group_of;
 use crate::interface::status::fatal_switch::FatalSwitch;
@@ -56,6 +56,7 @@ pub(super) struct Sender {
     overdue: Arc<Overdue>,
     progress: watch::Sender<Batches>,
     pub(super) refusals: Arc<MemoryRefusals>,
+    pub(super) rider: Arc<OnceLock<Rider>>,
 }
 
 /// The connection to the leader: the local Raft group, or a gRPC stream to another node.
@@ -113,6 +114,7 @@ impl Sender {
             overdue,
             progress,
             refusals: Arc::default(),
+            rider: Arc::default(),
         }
     }
 
@@ -282,7 +284,10 @@ impl Sender {
             return self.make_batch();
         }
         let batch = Batch::take(self.next_seq, &mut self.waiting);
-        let batch = batch.expect("a submission is waiting");
+        let mut batch = batch.expect("a submission is waiting");
+        if let Some(rider) = self.rider.get() {
+            batch.carry(rider);
+        }
         fail_point!("stream.batched", [batch.records()]);
         self.next_seq += 1;
         self.unanswered.push_back(batch);

@@ -3,13 +3,12 @@
 //! A partition's leader assigns each message to one member of a share group; the code calls such an assignment a deal. This module puts assigned
 //! messages into the members' mailboxes, and reports completions, leaves and disconnects back to the groups. It does not choose the member.
 //!
-//! Each partition has one task that delivers and one that reports. Reports are batched for a few milliseconds. One more task watches for
-//! [`stalled`] members.
+//! Each partition has one task that delivers and one that commits its [`report`]. One more task watches for [`stalled`] members.
 
+mod report;
 mod stalled;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +17,6 @@ use magpie_codec::{SubscriptionOptions, TopicFilter};
 use magpie_inbox::{AssignmentId, Now, Offered, Origin, QueueLock};
 use magpie_state::{ClientId, Epoch, JoinId, PartitionId, Position, Record};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
@@ -28,10 +26,8 @@ use crate::mailbox::Wakes;
 use crate::memory::Memory;
 use crate::metrics::{DropCause, Metrics};
 use crate::{clock, task};
+use report::{Report, Taken};
 use stalled::Pauses;
-
-/// How long reports to a partition are batched.
-const COLLECTED_FOR: Duration = Duration::from_millis(3);
 
 /// The most messages that are queued under one lock, for which their connection's task may wait.
 const BATCH_MAX: usize = 256;
@@ -41,17 +37,13 @@ const LEFT_WITHIN: Duration = Duration::from_secs(2);
 /// How many left filters a connection remembers once their groups have committed the leave. Earlier assignments may still be on their way.
 const LEFT_KEPT: usize = 256;
 
-/// The most positions (16 bytes each) in one submission, and the overhead of each record in the same unit.
-const PART_PLACES_MAX: usize = 16_384;
-const RECORD_PLACES: usize = 8;
-
 /// The share group memberships of this node's connections.
 pub(crate) struct ShareGroups {
     cluster: Cluster,
     memory: Memory,
     /// The connections that are in any share group, by connection number.
     members: Mutex<HashMap<u64, Member, foldhash::fast::RandomState>>,
-    reports: Vec<Report>,
+    reports: Vec<Arc<Report>>,
     /// The members for which an alarm is raised.
     stalled: Mutex<Vec<ClientId>>,
 }
@@ -73,28 +65,6 @@ struct Left {
     leaves: VecDeque<(TopicFilter, Vec<(PartitionId, u64)>)>,
 }
 
-/// The pending reports to one partition.
-#[derive(Debug)]
-struct Report {
-    unsent: Mutex<Unsent>,
-    wake: Notify,
-    /// The number of the last record up to which all are committed.
-    committed: watch::Sender<u64>,
-    /// The number of this node's connections that may have joined a group in this partition.
-    members: watch::Sender<usize>,
-}
-
-#[derive(Debug, Default)]
-struct Unsent {
-    done: HashMap<JoinId, Vec<Position>, foldhash::fast::RandomState>,
-    /// The completed messages that a session has bound to a QoS 2 packet id.
-    bound: Vec<(Arc<Handle>, AssignmentId)>,
-    /// Other records, which are sent after the completions.
-    records: Vec<Record>,
-    /// The number of records ever queued.
-    queued: u64,
-}
-
 impl ShareGroups {
     /// Starts the delivery and report tasks of every partition, and the watch for stalled members.
     pub(crate) fn start(
@@ -105,17 +75,11 @@ impl ShareGroups {
         stop: &CancellationToken,
     ) -> Arc<Self> {
         let partitions = (0..cluster.partitions()).map(PartitionId);
-        let report = |_| Report {
-            unsent: Mutex::default(),
-            wake: Notify::new(),
-            committed: watch::Sender::new(0),
-            members: watch::Sender::new(0),
-        };
         let shares = Arc::new(Self {
             cluster: cluster.clone(),
             memory: memory.clone(),
             members: Mutex::default(),
-            reports: partitions.clone().map(report).collect(),
+            reports: partitions.clone().map(|_| Arc::default()).collect(),
             stalled: Mutex::default(),
         });
         task::spawn(stalled::watch(
@@ -123,7 +87,9 @@ impl ShareGroups {
             Arc::clone(metrics),
             stop.clone(),
         ));
-        for partition in partitions {
+        for (partition, report) in partitions.zip(shares.reports.clone()) {
+            let completions = Box::new(move || report.take_completions());
+            cluster.shares.carry(partition, completions);
             let (ours, subscribers) = (Arc::clone(&shares), Arc::clone(subscribers));
             task::spawn(ours.deliver(partition, subscribers));
             task::spawn(Arc::clone(&shares).report(partition, Arc::clone(metrics)));
@@ -213,7 +179,7 @@ impl ShareGroups {
     async fn await_committed(&self, partitions: impl IntoIterator<Item = PartitionId>) {
         for partition in partitions {
             let report = self.of(partition);
-            let queued = report.unsent.lock().queued;
+            let queued = report.queued();
             let mut committed = report.committed.subscribe();
             // This cannot fail: `self` owns the sender.
             let _ = committed.wait_for(|committed| *committed >= queued).await;
@@ -250,23 +216,12 @@ impl ShareGroups {
 
     /// Reports a message as completed to its group.
     pub(crate) fn done(&self, id: AssignmentId) {
-        let (partition, join_id, position) = id;
-        let report = self.of(partition);
-        let mut unsent = report.unsent.lock();
-        // The first completion wakes the task, which takes the later ones along.
-        let is_first = unsent.done.is_empty();
-        unsent.done.entry(join_id).or_default().push(position);
-        drop(unsent);
-        if is_first {
-            report.wake.notify_one();
-        }
+        self.of(id.0).complete(id, None);
     }
 
     /// Like [`done`](Self::done), for a message that is bound to a QoS 2 packet id of the session.
     pub(crate) fn done_bound(&self, handle: &Arc<Handle>, id: AssignmentId) {
-        let report = self.of(id.0);
-        report.unsent.lock().bound.push((Arc::clone(handle), id));
-        self.done(id);
+        self.of(id.0).complete(id, Some(handle));
     }
 
     /// Returns a message to its group because it exceeds the connection's Maximum Packet Size.
@@ -295,9 +250,12 @@ impl ShareGroups {
                 messages = assignments.next() => messages,
                 _ = members.wait_for(|count| *count == 0) => continue,
             };
-            let Some(mut messages) = messages else {
+            let Some((mut messages, is_awaited)) = messages else {
                 return;
             };
+            if is_awaited && let Some(last) = messages.iter().map(|it| it.assigned.position).max() {
+                self.of(partition).await_upto(last);
+            }
             let now = clock::now(&self.cluster.clock);
             for batch in in_batches(&mut messages) {
                 while !self.try_deliver(partition, &subscribers, batch, &mut wakes, now) {
@@ -367,14 +325,12 @@ impl ShareGroups {
     async fn report(self: Arc<Self>, partition: PartitionId, metrics: Arc<Metrics>) {
         let report = self.of(partition);
         loop {
-            report.wake.notified().await;
-            tokio::time::sleep(COLLECTED_FOR).await;
-            let (done, bound, records, queued) = {
-                let mut unsent = report.unsent.lock();
-                let (done, bound) = (mem::take(&mut unsent.done), mem::take(&mut unsent.bound));
-                (done, bound, mem::take(&mut unsent.records), unsent.queued)
-            };
-            for part in in_parts(done, records) {
+            let Taken {
+                parts,
+                bound,
+                queued,
+            } = report.next().await;
+            for part in parts {
                 loop {
                     let Ok(committed) = self.cluster.shares.commit(partition, &part).await else {
                         return;
@@ -424,19 +380,6 @@ impl Left {
     }
 }
 
-impl Report {
-    /// Queues a record, and returns its number.
-    fn push(&self, record: Record) -> u64 {
-        let mut unsent = self.unsent.lock();
-        unsent.records.push(record);
-        unsent.queued += 1;
-        let number = unsent.queued;
-        drop(unsent);
-        self.wake.notify_one();
-        number
-    }
-}
-
 /// Divides messages into batches that one log entry has assigned to one member, so that the locks
 /// are taken once for each. The messages of a connection keep their order.
 fn in_batches(messages: &mut [AssignedMessage]) -> impl Iterator<Item = &[AssignedMessage]> {
@@ -450,45 +393,6 @@ fn in_partition(places: &[AssignmentId], partition: PartitionId) -> Vec<(JoinId,
     let here = places.iter().filter(|(of, ..)| *of == partition);
     here.map(|(_, join_id, position)| (*join_id, *position))
         .collect()
-}
-
-/// Splits a report into submissions of bounded size. A report grows for as long as its partition has no leader.
-fn in_parts(
-    done: HashMap<JoinId, Vec<Position>, foldhash::fast::RandomState>,
-    records: Vec<Record>,
-) -> Vec<Vec<Record>> {
-    let done = done.into_iter().flat_map(|(join_id, positions)| {
-        let some = |positions: &[Position]| Record::ShareDone {
-            done: vec![(join_id, positions.to_vec())],
-        };
-        positions
-            .chunks(PART_PLACES_MAX)
-            .map(some)
-            .collect::<Vec<_>>()
-    });
-    let mut parts: Vec<Vec<Record>> = Vec::new();
-    let mut room = 0;
-    for record in done.chain(records) {
-        let places = match &record {
-            Record::ShareDone { done } => done.iter().map(|(_, positions)| positions.len()).sum(),
-            Record::LeaveShare { filter, sent, .. } => {
-                sent.as_ref().map_or(0, Vec::len) + filter.as_str().len() / 16
-            }
-            Record::DetachShare { sent, .. } => sent.as_ref().map_or(0, Vec::len),
-            Record::PauseShare { sent, .. } => sent.len(),
-            _ => 0,
-        };
-        let weight = places + RECORD_PLACES;
-        match parts.last_mut() {
-            Some(part) if weight <= room => part.push(record),
-            _ => {
-                parts.push(vec![record]);
-                room = PART_PLACES_MAX;
-            }
-        }
-        room = room.saturating_sub(weight);
-    }
-    parts
 }
 
 /// Releases the packet id bindings of messages whose completion the groups have committed. In the opposite order, a resumed session could mistake a
@@ -594,33 +498,5 @@ mod tests {
                 (1, 513, 44)
             ]
         );
-    }
-
-    #[test]
-    fn a_long_report_goes_in_parts_and_in_order() {
-        let join_id = |number| JoinId(Position(number));
-        let positions: Vec<_> = (0..40_000).map(Position).collect();
-        let done = HashMap::from_iter([(join_id(1), positions.clone())]);
-        let part = |member| Record::DetachShare {
-            member,
-            sent: Some(vec![(join_id(2), Position(9)); 5000]),
-        };
-        let parts = in_parts(done, (0..10).map(part).collect());
-        assert!(parts.len() > 4);
-        let (mut told, mut parted) = (Vec::new(), Vec::new());
-        for record in parts.iter().flatten() {
-            match record {
-                Record::ShareDone { done } => {
-                    assert!(parted.is_empty(), "what is done comes first");
-                    told.extend(done.iter().flat_map(|(_, positions)| positions.clone()));
-                }
-                Record::DetachShare { member, .. } => parted.push(*member),
-                other => panic!("{other:?}"),
-            }
-        }
-        assert_eq!(told, positions);
-        assert_eq!(parted, (0..10).collect::<Vec<_>>());
-        assert!(parts.iter().all(|part| part.len() <= 4));
-        assert!(in_parts(HashMap::default(), Vec::new()).is_empty());
     }
 }

@@ -211,7 +211,7 @@ async fn run_broker(
     for partition in (0..partitions).map(PartitionId) {
         let (mut tail, assignment) = (cluster.shares.assignments(partition), assignment.clone());
         tokio::spawn(async move {
-            while let Some(messages) = tail.next().await {
+            while let Some((messages, _)) = tail.next().await {
                 for message in messages {
                     let _ = assignment.send((partition, message)).await;
                 }
