@@ -114,7 +114,7 @@ class WebSocket:
         self.socket.close()
 
 
-def make_certificate(home):
+def make_certificate(home, is_rsa=False):
     """A certificate authority in `ca.pem`, and a certificate for this machine in `server.pem` and `server.key`; answers the first."""
     def openssl(*arguments):
         subprocess.run(["openssl", *arguments], check=True, capture_output=True, cwd=home, stdin=subprocess.DEVNULL)
@@ -122,7 +122,8 @@ def make_certificate(home):
     curve = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes")
     openssl("req", "-x509", *curve, "-keyout", "ca.key", "-out", "ca.pem", "-days", "30", "-subj", "/CN=magpie test",
             "-addext", "basicConstraints=critical,CA:TRUE", "-addext", "keyUsage=critical,keyCertSign")
-    openssl("req", "-new", *curve, "-keyout", "server.key", "-out", "server.csr", "-subj", "/CN=localhost")
+    key = ("-newkey", "rsa:2048", "-nodes") if is_rsa else curve
+    openssl("req", "-new", *key, "-keyout", "server.key", "-out", "server.csr", "-subj", "/CN=localhost")
     (home / "extensions").write_text("subjectAltName=DNS:localhost,IP:127.0.0.1\nbasicConstraints=CA:FALSE\nextendedKeyUsage=serverAuth\n")
     openssl("x509", "-req", "-in", "server.csr", "-CA", "ca.pem", "-CAkey", "ca.key", "-CAcreateserial", "-days", "30",
             "-extfile", "extensions", "-out", "server.pem")

@@ -12,6 +12,8 @@ pub(crate) mod reload_socket;
 mod restart;
 mod service_manager;
 mod signals;
+#[cfg(tokio_unstable)]
+mod task_times;
 
 use std::process::ExitCode;
 
@@ -87,7 +89,10 @@ fn serve(
     // With a delay, a busy node takes half as much memory again, and an idle one stays at its peak.
     mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
     let for_workers = collector.clone();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    #[cfg(tokio_unstable)]
+    task_times::install(&mut builder);
+    let runtime = builder
         .enable_all()
         .on_thread_park(move || for_workers.collect())
         .build()

@@ -91,7 +91,7 @@ class Cluster:
             node.defaults["FAILPOINTS_FILE"] = str(node.fail_points)
         return self
 
-    def listen(self, transport: str) -> list[Door]:
+    def listen(self, transport: str, is_rsa: bool = False) -> list[Door]:
         """Adds a listener for `tls`, `ws` or `wss` on loopback to each node, and returns the ports. The CA is `ca.pem` in `home`.
 
         For `tcp`, it returns the ports that the nodes already have.
@@ -99,7 +99,7 @@ class Cluster:
         if transport == "tcp":
             return [Door(node.mqtt) for node in self.nodes]
         if not (self.home / "server.pem").exists():
-            make_certificate(self.home)
+            make_certificate(self.home, is_rsa)
             for node in self.nodes:
                 node.arguments += ["--tls-cert", str(self.home / "server.pem"), "--tls-key", str(self.home / "server.key")]
         ports = [Door(free_ports(1), transport, self.home / "ca.pem") for _ in self.nodes]

@@ -9,6 +9,7 @@ use futures::FutureExt as _;
 use tokio::task::{JoinError, JoinHandle};
 
 /// As [`tokio::spawn`].
+#[track_caller]
 pub fn spawn<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     tokio::spawn(future.boxed())
 }

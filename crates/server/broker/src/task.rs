@@ -8,6 +8,7 @@ use tracing::level_filters::LevelFilter;
 use tracing::{Instrument, Span};
 
 /// Spawns a task in the caller's span. See [`spawn_in`].
+#[track_caller]
 pub(crate) fn spawn<F>(future: F) -> JoinHandle<()>
 where
     F: Future<Output = ()> + Send + 'static,
@@ -23,6 +24,7 @@ where
 /// Spawns a task in `span`. A disabled span is dropped here, so it costs the task neither memory nor time.
 ///
 /// A panic of the task aborts the process. tokio would catch it and continue, but a node that has lost a task is only half working.
+#[track_caller]
 pub(crate) fn spawn_in<F>(span: Span, future: F) -> JoinHandle<()>
 where
     F: Future<Output = ()> + Send + 'static,

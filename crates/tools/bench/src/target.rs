@@ -291,7 +291,12 @@ impl Target {
         let stream = socket.connect(address).await?;
         stream.set_nodelay(true)?;
         // A TLS handshake is large, and there is one future for each waiting connection.
-        let transport = Box::pin(add_transport(stream, &self.transports[host]));
+        let transport = Box::pin(async {
+            // Each client stands for a device, which cannot resume the TLS session of another one.
+            let mut options = self.transports[host].clone();
+            options.tls = options.tls.as_ref().map(Tls::with_own_sessions);
+            add_transport(stream, &options).await
+        });
         Ok(Stream(transport.await.context(HANDSHAKE_FAILED)?))
     }
 

@@ -27,6 +27,8 @@ NATS_CLUSTER = "cluster {{ name: bench, listen: 127.0.0.1:{port}, routes: [{rout
 class Running:
     ports: list[Door]
     pids: list[int]
+    # The directories of our nodes' logs.
+    logs: tuple[Path, ...] = ()
 
     def bench_flags(self) -> list[str]:
         door = self.ports[0]
@@ -35,6 +37,9 @@ class Running:
 
     def cpu_s(self) -> float:
         return sum(map(cpu_s, self.pids))
+
+    def log_files(self) -> int:
+        return sum(len(list(it.iterdir())) for it in self.logs)
 
 
 @dataclass(frozen=True)
@@ -73,9 +78,9 @@ def version_of(program: Path | str, flag: str) -> str:
 @contextlib.contextmanager
 def ours(magpie: Path, nodes: int, transport: str, *flags: str) -> Iterator[Running]:
     cluster = Cluster(magpie, nodes, flags=("--direct-filters", "direct/#", *flags))
-    ports = [Door(node.mqtt) for node in cluster.nodes] if transport == "tcp" else cluster.listen(transport)
+    ports = cluster.listen(transport, is_rsa=True)
     with started(cluster):
-        yield Running(ports, [node.process.pid for node in cluster.nodes])
+        yield Running(ports, [node.process.pid for node in cluster.nodes], tuple(node.directory / "log" for node in cluster.nodes))
 
 
 @contextlib.contextmanager
@@ -83,7 +88,7 @@ def peers(settings: Callable[[Path, list[Door]], list[str]], program: str, nodes
     """Runs one process for each configuration file, and waits until all accept a client."""
     with tempfile.TemporaryDirectory(prefix="benchmarks-") as directory, contextlib.ExitStack() as ends:
         home = Path(directory)
-        ca = make_certificate(home)
+        ca = make_certificate(home, is_rsa=transport != "tcp")
         ports = [Door(free_ports(1), transport, ca) for _ in range(nodes)]
         pids = []
         for number, text in enumerate(settings(home, ports)):

@@ -66,7 +66,8 @@ def blocks(brokers: list[Broker], results: Results, method: str) -> dict[str, st
                     times = (f"{number(it[phase] / 1000)} ms" for phase in ("message", "connect", "member_list", "join"))
                     yield [PGO if broker.name == PGO else scenario.title, *times, f"{number(it['import'])} µs", f"{number(it['mib'])} MiB"]
 
-    summary = [scenarios.QOS0, scenarios.QOS1, scenarios.FANOUT, scenarios.LARGE, scenarios.SHARED, scenarios.QOS1_ACROSS, scenarios.PACED[1, 100]]
+    saturated = [scenarios.QOS0, scenarios.QOS1, scenarios.FANOUT, scenarios.LARGE, scenarios.SHARED, scenarios.QOS1_ACROSS]
+    summary = [*saturated, scenarios.PACED[1, 100], *scenarios.BACKENDS, scenarios.TLS_CONNECT]
     everyday = [scenarios.PACED[1, rate] for rate in (1000, 5000)]
     across = (scenarios.QOS0_ACROSS, scenarios.QOS1_ACROSS, scenarios.QOS2_ACROSS)
     connection_kib = ours(scenarios.HELD, "kib")
@@ -78,10 +79,10 @@ def blocks(brokers: list[Broker], results: Results, method: str) -> dict[str, st
             ["Cluster", "Message with its markers", "Connect with its chat list", "Member list", "Single join", "Imported membership", "Memory per node"], messenger_rows(),
         ),
         "saturated": compared("Load", scenarios.SATURATED, cpu_and_rate),
-        "paced": compared("Load", [*scenarios.PACED.values(), scenarios.LONE], paced, False),
+        "paced": compared("Load", scenarios.EVERYDAY, paced, False),
         "idle": compared("Three nodes", scenarios.IDLE, lambda it: f"{number(it['percent'])}%", False),
         "arrivals": compared("One node", scenarios.ARRIVALS, cpu_and_rate),
-        "held": compared("Memory", [scenarios.HELD], lambda it: f"{number(it['kib'])} KiB"),
+        "held": compared("Memory", [scenarios.HELD, scenarios.HELD_TLS], lambda it: f"{number(it['kib'])} KiB"),
         "offline": compared("Messages per second", scenarios.OFFLINE, lambda it: f"{number(it['queued'])} queued, {number(it['delivered'])} delivered"),
         "summary": compared("Load", summary, lambda it: f"{number(it['cpu'])} µs", False, without="NATS"),
         "connection": f"An idle connection without TLS takes {number(connection_kib)} KiB, so 1 GiB holds {number(2**20 / connection_kib)}.",
@@ -97,9 +98,9 @@ def blocks(brokers: list[Broker], results: Results, method: str) -> dict[str, st
 
 
 def write(brokers: list[Broker], results: Results, method: str) -> None:
-    for (_, rate), scenario in (*scenarios.PACED.items(), ((0, scenarios.LONE_RATE), scenarios.LONE)):
+    for scenario in scenarios.EVERYDAY:
         for figures in filter(None, (results.get((scenario, it.name)) for it in brokers)):
-            figures["is_on_time"] = figures["rate"] >= KEPT_UP * rate
+            figures["is_on_time"] = figures["rate"] >= KEPT_UP * (scenario.rate or 0)
     texts = blocks(brokers, results, method)
     for page in (ROOT / name for name in PAGES):
         page.write_text(BLOCK.sub(lambda found: f"{found[1]}{texts[found[2]]}\n{found[3]}", page.read_text(encoding="utf-8")), encoding="utf-8")

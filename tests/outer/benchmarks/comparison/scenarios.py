@@ -1,6 +1,7 @@
 """The scenarios, and how one broker is measured in one of them."""
 
 import json
+import re
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -16,6 +17,8 @@ from kit.mqtt.blocking import Client
 Figures = dict[str, float]
 # Log files are preallocated and leaders have moved to their preferred nodes by then, and an idle cluster has written its first checkpoints.
 SETTLE_S, IDLE_SETTLE_S = 2, 6
+# The most runs of a second that a log gets to stop growing.
+WARM_UPS_MAX = 12
 OURS = (RELEASE,)
 BOTH_BUILDS = (RELEASE, PGO)
 BUT_NATS = (*BOTH_BUILDS, "Mosquitto", "FlashMQ")
@@ -43,6 +46,15 @@ def operations(report: Any) -> Figures:
     return {it["name"]: it["cpu_us_each"] for it in report["phases"]} | {"mib": max(report["resident_bytes"]) / 2**20}
 
 
+def warm_up(running: Running, command: list[str]) -> None:
+    """Repeats a load until the log reuses its files. Only a new node has to fill each file with zeros first."""
+    for _ in range(WARM_UPS_MAX):
+        before = running.log_files()
+        programs.run([*command, "--warmup", "0s", "--duration", "1s"], 300, code=None)
+        if running.log_files() <= before:
+            return
+
+
 @dataclass(frozen=True)
 class Scenario:
     title: str
@@ -56,6 +68,14 @@ class Scenario:
     offline_sessions: int = 0
     transport: str = "tcp"
     settle_s: float = SETTLE_S
+    # Whether the load fills files of the log within seconds.
+    warms_up: bool = False
+
+    @property
+    def rate(self) -> int | None:
+        """The messages or connections per second, unless the load saturates the broker."""
+        found = re.search(r"--rate (\d+)", self.bench)
+        return int(found[1]) if found else None
 
     def takes(self, broker: Broker) -> bool:
         return broker.name == BASELINE or (broker.name in self.brokers and broker.nodes_max >= self.nodes)
@@ -69,8 +89,12 @@ class Scenario:
             if broker.is_ours or self.nodes > 1:
                 # A single node has no leaders to move.
                 time.sleep(self.settle_s if self.nodes > 1 else min(self.settle_s, 1))
-            duration = ["--warmup", "500ms", "--duration", f"{seconds}s"] if self.read is deliveries else []
-            return self.run(broker, [str(generator), "bench", *self.bench.split(), *duration, *running.bench_flags(), "--json"], seconds)
+            command = [str(generator), "bench", *self.bench.split(), *running.bench_flags(), "--json"]
+            if self.read is deliveries:
+                if broker.is_ours and self.warms_up:
+                    warm_up(running, command)
+                command += ["--warmup", "500ms", "--duration", f"{seconds}s"]
+            return self.run(broker, command, seconds)
 
     def run(self, broker: Broker, command: list[str], seconds: int) -> Figures | None:
         ran = programs.run(command, seconds + 300, code=None)
@@ -106,7 +130,7 @@ MESSENGER = [
     Messenger("8 nodes, 64 partitions", 8, "--users 4000 --online 1000", OURS, operations, partitions=64),
 ]
 QOS0 = Scenario("One node, QoS 0", 1, "pubsub -q 0")
-QOS1 = Scenario("One node, QoS 1", 1, "pubsub -q 1")
+QOS1 = Scenario("One node, QoS 1", 1, "pubsub -q 1", warms_up=True)
 FANOUT = Scenario("One node, fan-out to 500", 1, "fanout -q 0")
 LARGE = Scenario("One node, QoS 0, 64 KiB", 1, "pubsub -q 0 --size 65536 --window 8")
 SHARED = Scenario("One node, shared subscription, QoS 1", 1, "fanin -q 1 --publishers 100 --subscribers 4 --shared", BUT_NATS)
@@ -122,12 +146,12 @@ SATURATED = [
     Scenario("One node, fan-in of 100", 1, "fanin -q 0 --publishers 100 --subscribers 1"),
     Scenario("One node, shared subscription, QoS 0", 1, "fanin -q 0 --publishers 100 --subscribers 4 --shared", BUT_NATS),
     SHARED,
-    Scenario("One node, QoS 1, 1 KiB", 1, "pubsub -q 1 --size 1024"),
+    Scenario("One node, QoS 1, 1 KiB", 1, "pubsub -q 1 --size 1024", warms_up=True),
     LARGE,
-    Scenario("One node, QoS 1, 64 KiB", 1, "pubsub -q 1 --size 65536 --window 8"),
+    Scenario("One node, QoS 1, 64 KiB", 1, "pubsub -q 1 --size 65536 --window 8", warms_up=True),
     QOS0_ACROSS,
     QOS1_ACROSS,
-    Scenario("Three nodes, QoS 1, 64 KiB", 3, "pubsub -q 1 --cross --size 65536 --window 8", OURS),
+    Scenario("Three nodes, QoS 1, 64 KiB", 3, "pubsub -q 1 --cross --size 65536 --window 8", OURS, warms_up=True),
     QOS2_ACROSS,
 ]
 # By QoS and messages per second.
@@ -136,19 +160,26 @@ PACED = {
     for qos in (0, 1)
     for rate in (100, 1000, 5000, 20000)
 }
-LONE_RATE = 1000
-LONE = Scenario(f"One node, QoS 0, {LONE_RATE:,} per second", 1, f"latency -q 0 --rate {LONE_RATE}", BUT_NATS)
+LONE = Scenario("One node, QoS 0, 1,000 per second", 1, "latency -q 0 --rate 1000", BUT_NATS)
+BACKENDS = [
+    Scenario(f"{name}, shared subscription, QoS 1, 500 per second", nodes, "fanin -q 1 --publishers 50 --subscribers 4 --shared --rate 500", BUT_NATS)
+    for name, nodes in (("One node", 1), ("Three nodes", 3))
+]
+EVERYDAY = [*PACED.values(), LONE, *BACKENDS]
 IDLE = [
     Scenario(f"{partitions} partitions{', 500 offline sessions' * offline}", 3, "", OURS if offline or partitions > 8 else ALL, partitions=partitions, offline_sessions=500 * offline)
     for partitions in (8, 64)
     for offline in (False, True)
 ]
 WILDCARDS = Scenario("Subscribe with a wildcard", 1, "subscribe --wildcards", BUT_NATS, subscriptions)
+TLS_CONNECT = Scenario("Connect with a full TLS handshake, RSA 2048", 1, "connect --clients 3000", BUT_NATS, connections, transport="tls")
 ARRIVALS = [
     Scenario("Connect and disconnect", 1, "connect --clients 10000", BUT_NATS, connections),
+    TLS_CONNECT,
     Scenario("Subscribe", 1, "subscribe", BUT_NATS, subscriptions),
     WILDCARDS,
 ]
 HELD = Scenario("An idle connection", 1, "connect --clients 5000 --rate 5000 --hold 1s", BUT_NATS, connections)
+HELD_TLS = Scenario("An idle TLS connection", 1, "connect --clients 3000 --rate 1000 --hold 1s", BUT_NATS, connections, transport="tls")
 OFFLINE = [Scenario(f"QoS {qos}", 3, f"offline -q {qos}", OURS, queues) for qos in (1, 2)]
-SCENARIOS = [*MESSENGER, *SATURATED, *PACED.values(), LONE, *IDLE, *ARRIVALS, HELD, *OFFLINE]
+SCENARIOS = [*MESSENGER, *SATURATED, *EVERYDAY, *IDLE, *ARRIVALS, HELD, HELD_TLS, *OFFLINE]
