@@ -94,7 +94,7 @@ impl Driver {
         for filter in suspensions.left() {
             self.node.shares.leave(&self.handle, filter);
         }
-        self.node.shares.member_closed(&self.handle, Some(&sent));
+        let shared_in = self.node.shares.member_closed(&self.handle, Some(&sent));
         for event in events {
             self.undo(event);
         }
@@ -121,9 +121,14 @@ impl Driver {
         // These may be large, and would otherwise stay until the socket is closed.
         drop((session, unread, overtaking));
         handle.set_footprint(0, 0);
-        // The client may be slow to close its socket; a newer connection must not wait for that.
-        drop(append);
+        // The client may be slow to close its socket; a newer connection must not wait for that. It waits only for the session's share groups.
+        let is_member = !shared_in.is_empty() && handle.share_session().is_some();
+        let append = is_member.then_some(append);
         let leaving = async {
+            if let Some(append) = append {
+                Box::pin(node.shares.closed(shared_in)).await;
+                drop(append);
+            }
             if !rest.is_empty() {
                 let submitting = async {
                     for rest in rest {

@@ -34,6 +34,8 @@ const BATCH_MAX: usize = 256;
 
 /// The longest that an UNSUBACK waits for share groups, beyond the cluster's latency.
 const LEFT_WITHIN: Duration = Duration::from_secs(2);
+/// The same for the next connection of a member's session.
+const CLOSED_WITHIN: Duration = Duration::from_millis(250);
 /// How many left filters a connection remembers once their groups have committed the leave. Earlier assignments may still be on their way.
 const LEFT_KEPT: usize = 256;
 
@@ -187,11 +189,16 @@ impl ShareGroups {
     }
 
     /// Reports a closed connection to its groups. `sent` lists the QoS 2 messages that it may have been sent; `None` means any.
-    pub(crate) fn member_closed(&self, handle: &Handle, sent: Option<&[AssignmentId]>) {
+    /// Returns the partitions of those groups.
+    pub(crate) fn member_closed(
+        &self,
+        handle: &Handle,
+        sent: Option<&[AssignmentId]>,
+    ) -> BTreeSet<PartitionId> {
         let Some(member) = self.members.lock().remove(&handle.number) else {
-            return;
+            return BTreeSet::new();
         };
-        for partition in member.partitions {
+        for &partition in &member.partitions {
             let report = self.of(partition);
             report.push(Record::DetachShare {
                 member: handle.number,
@@ -199,6 +206,14 @@ impl ShareGroups {
             });
             report.members.send_modify(|count| *count -= 1);
         }
+        member.partitions
+    }
+
+    /// Resolves when these partitions know of a [closed member](Self::member_closed) and of its completions, or after [`CLOSED_WITHIN`].
+    /// If its session joined again before that, the groups would deliver the acknowledged messages again.
+    pub(crate) async fn closed(&self, partitions: BTreeSet<PartitionId>) {
+        let within = CLOSED_WITHIN + self.cluster.members.idle_commit_time() * 2;
+        let _ = tokio::time::timeout(within, self.await_committed(partitions)).await;
     }
 
     /// Like [`member_closed`](Self::member_closed), for a connection that closed before its join completed.

@@ -86,6 +86,34 @@ async fn what_a_member_has_not_acknowledged_goes_to_another() {
 }
 
 #[tokio::test]
+async fn a_takeover_redelivers_nothing_that_was_acknowledged() {
+    let node = TestNode::start().await;
+    let mut writer = TestClient::connect(node.address, "writer").await;
+    for round in 0..5 {
+        let (name, jobs) = (format!("worker{round}"), format!("$share/g/{round}/+"));
+        let mut first = TestClient::begin(node.address, &name).await;
+        first.subscribe(&jobs, QOS1).await;
+        let mut ids = Vec::new();
+        for number in 0..10 {
+            writer
+                .publish(&format!("{round}/{number}"), QOS1, "job")
+                .await;
+            ids.push(first.next_unacknowledged().await.packet_id.unwrap());
+        }
+        let mut other = TestClient::connect(node.address, "other").await;
+        other.subscribe(&jobs, QOS1).await;
+        for id in ids {
+            first.send(&Packet::PubAck(ack(id))).await;
+        }
+        // Its answer shows that the node has read the acknowledgements.
+        first.send(&Packet::PingReq).await;
+        assert_eq!(first.receive().await, Packet::PingResp);
+        let mut next = TestClient::resume(node.address, &name).await;
+        tokio::join!(other.hears_nothing(), next.hears_nothing());
+    }
+}
+
+#[tokio::test]
 async fn messages_wait_for_a_session_and_for_nobody_else() {
     let node = TestNode::start().await;
     let mut writer = TestClient::connect(node.address, "writer").await;
