@@ -34,6 +34,7 @@ class Device:
     name: str
     # The words with which the log names the cause.
     cause: str
+    # Or `rsa:BITS`.
     curve: str = "prime256v1"
     digest: str = "sha256"
     extensions: str = LEAF
@@ -55,6 +56,9 @@ TLS_1_2 = "ECDHE+AESGCM"
 SUPPORTED = [
     *(Device(f"{curve}-{version}", "", curve, ciphers=ciphers) for curve in ("prime256v1", "secp384r1", "secp521r1") for version, ciphers in (("12", TLS_1_2), ("13", ""))),
     Device("p-521-ca", "", ca="ca-521"),
+    Device("rsa-2047-12", "", "rsa:2047", ciphers=TLS_1_2),
+    Device("rsa-2047-13", "", "rsa:2047"),
+    Device("rsa-2047-ca", "", ca="ca-2047"),
     Device("sha-512", "", digest="sha512"),
 ]
 STRANGER = Device("stranger", "", ca="other-ca")
@@ -93,12 +97,14 @@ class Site:
 
 def issue_certificates(home: Path) -> None:
     def request(name: str, curve: str, *arguments: str, parent: str = "") -> None:
-        key = ("-newkey", "ec", "-pkeyopt", f"ec_paramgen_curve:{curve}", "-nodes", "-keyout", f"{name}.key")
+        kind = (curve,) if curve.startswith("rsa:") else ("ec", "-pkeyopt", f"ec_paramgen_curve:{curve}")
+        key = ("-newkey", *kind, "-nodes", "-keyout", f"{name}.key")
         programs.run(["openssl", "req", *key, "-subj", f"{parent}/CN={name}", *arguments], cwd=home)
 
     request("ca-521", "secp521r1", "-x509", "-out", "ca-521.pem")
+    request("ca-2047", "rsa:2047", "-x509", "-out", "ca-2047.pem")
     request("other-ca", "prime256v1", "-x509", "-out", "other-ca.pem")
-    (home / "devices-ca.pem").write_text((home / "ca.pem").read_text() + (home / "ca-521.pem").read_text())
+    (home / "devices-ca.pem").write_text("".join((home / f"{it}.pem").read_text() for it in ("ca", "ca-521", "ca-2047")))
     (home / "server-with-key.pem").write_text((home / "server.pem").read_text() + (home / "server.key").read_text())
     for device in [*DEVICES, *SUPPORTED, STRANGER, IN_A_DIRECTORY, STOLEN, SAME_SERIAL]:
         request(device.name, device.curve, "-new", "-out", "device.csr", parent=device.parent)
@@ -137,6 +143,12 @@ def site(magpie: Path) -> Iterator[Site]:
 @pytest.mark.parametrize("device", SUPPORTED, ids=lambda it: it.name)
 def test_a_node_accepts_the_device(site: Site, device: Device) -> None:
     site.connect(device, site.direct_port).close()
+
+
+def test_an_unusable_key_of_the_server_is_explained(site: Site, magpie: Path) -> None:
+    flags = "--mqtts-listen 127.0.0.1:8883 --tls-cert rsa-2047-13.pem --tls-key rsa-2047-13.key"
+    done = programs.run([magpie, "check-config", *flags.split()], code=None, cwd=site.cluster.home)
+    assert done.returncode != 0 and "Use RSA with 2048 to 8192 bits" in done.stdout + done.stderr
 
 
 @pytest.mark.parametrize("curve", ["prime256v1", "secp384r1", "secp521r1"])

@@ -9,13 +9,13 @@ mod files;
 mod issuers;
 mod names;
 mod pem;
+mod provider;
 mod revocation;
 mod validity;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ConfigBuilder, ServerConfig, WantsVerifier};
@@ -27,14 +27,9 @@ pub use issuers::{Chain, IssuerUse, Issuers};
 pub use magpie_clock::Clock;
 pub use names::{CertificateDetails, CertificateNames, has_short_rsa_key, is_ca, names};
 pub use pem::{PemError, clean_pem};
+pub use provider::{USABLE_KEYS, provider};
 pub use revocation::{ClientCas, Distrust};
 pub use validity::Validity;
-
-/// The crypto provider of all connections.
-#[must_use]
-pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(aws_lc_rs::default_provider())
-}
 
 /// Starts a client configuration with TLS 1.2 and 1.3, which checks certificates against `clock`.
 #[must_use]

@@ -41,7 +41,7 @@ impl OwnCertificate {
             let advice = match error {
                 Error::InconsistentKeys(_) => "Check that the files belong together, and that the server's certificate comes before its CAs",
                 Error::InvalidCertificate(_) => "The certificate must be X.509 v3; issue it with a subjectAltName extension",
-                _ => "Use RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519",
+                _ => magpie_tls::USABLE_KEYS,
             };
             anyhow!(
                 "{} is not a usable key for the first certificate in {}. {advice}",

@@ -78,6 +78,9 @@ impl Verifier<Vec<u8>> for Check {
                 };
                 UnparsedPublicKey::new(algorithm, point).verify(message, signature)
             }
+            DecodingKeyKind::RsaModulusExponent { n, e } if n.len() == 256 && n[0] < 0x80 => {
+                return verify_short_rsa(self.algorithm, (n, e), message, signature);
+            }
             DecodingKeyKind::RsaModulusExponent { n, e } => {
                 let parameters = match self.algorithm {
                     Algorithm::RS256 => &schemes::RSA_PKCS1_2048_8192_SHA256,
@@ -95,13 +98,34 @@ impl Verifier<Vec<u8>> for Check {
     }
 }
 
+/// Verifies with a key of 2041 to 2047 bits, which `aws-lc-rs` refuses. The crypto provider of TLS does the same.
+fn verify_short_rsa(
+    algorithm: Algorithm,
+    (n, e): (&[u8], &[u8]),
+    message: &[u8],
+    signature: &[u8],
+) -> Result<(), NotSigned> {
+    use ring::signature as schemes;
+    let parameters = match algorithm {
+        Algorithm::RS256 => &schemes::RSA_PKCS1_2048_8192_SHA256,
+        Algorithm::RS384 => &schemes::RSA_PKCS1_2048_8192_SHA384,
+        Algorithm::RS512 => &schemes::RSA_PKCS1_2048_8192_SHA512,
+        Algorithm::PS256 => &schemes::RSA_PSS_2048_8192_SHA256,
+        Algorithm::PS384 => &schemes::RSA_PSS_2048_8192_SHA384,
+        Algorithm::PS512 => &schemes::RSA_PSS_2048_8192_SHA512,
+        _ => return Err(NotSigned::new()),
+    };
+    let checked = schemes::RsaPublicKeyComponents { n, e }.verify(parameters, message, signature);
+    checked.map_err(|_| NotSigned::new())
+}
+
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
 
-    /// The examples of RFC 7515, A.2 and A.3: tokens that we sign ourselves would not show a mistake made on both sides.
+    /// The examples of RFC 7515, A.2 and A.3, and a signature by OpenSSL: tokens that we sign ourselves would not show a mistake made on both sides.
     #[test]
     fn signatures_of_others_are_good() {
         install();
@@ -114,7 +138,17 @@ mod tests {
             "f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU",
             "x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0",
         );
+        let of_2047_bits = DecodingKey::from_rsa_components(
+            "W6PMp9NqCJ2LkcQmDXA9nN8idZ6hbEnPT5dEPiMIsGRVzWkZVfSHjW7_Hh-p58PW1FEyOU4HWYQVac4qEZWYrLHefzzwh11vEzbuguvX9V5eAkXVMUPTzBaLFUCyZgCCejQjLmUCWqU9tPGQl5gy0v-Bfh1HmI1hvv--OgcA2blUDMcuelx9FuGvX3d40yUHWfU5PHtrn5iOjJOT5rREhNXutpSwYiyKPt79WgvHsbLcbm_Xlv58lTkymphDc3D_wOm-wIi6MberJWl5fpncXZC2K0yWUwSmwQ8RM71VrWnAjWPyfzr5IZ3n-iNebxFuKaUy7hQ1FmE5ZTP4chj44w",
+            "AQAB",
+        );
         for (algorithm, key, header, signature) in [
+            (
+                Algorithm::RS256,
+                of_2047_bits.unwrap(),
+                "eyJhbGciOiJSUzI1NiJ9",
+                "TyT3LPL8zkwJTVi--MNwFbIgeRBFt5T-gT5jSBE2OxrpE09eFkYmkKG6QntKu2Rm6nO1Ggtmn1VkQszZ0o73ejD0x34II-I_4QvJM9s_KlPNXJQyLfIhQnxgETu9A88cSzMRpyOzp0Z2bUuijdG2jq4OJSWIKmkfxMejFbAtKJKD7sp20hNfEBnKE41laXRHf5lCB-GVgrc9JDQAmsZ8LfSNQNarJ9h2xsgeEBGzgxsKr_AnxwkmNMxDR4Wsbm-o6yIuervnf_AerJqfwlew4wDkyH0wA4M7xJy7vMnRoePm-hU_m_1CSl4xani3LpptUOnKlseeWHVPf3NoFwYV8g",
+            ),
             (
                 Algorithm::RS256,
                 rsa.unwrap(),

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use magpie_config::Problem;
-use magpie_tls::{Clock, Validity, certificates, private_key, provider};
+use magpie_tls::{Clock, USABLE_KEYS, Validity, certificates, private_key, provider};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{Error, InconsistentKeys};
 
@@ -51,7 +51,10 @@ impl CertificateFiles {
                 Error::InvalidCertificate(error) => {
                     self.problem("tls_cert", format!("{chain_path} cannot be used: {error}"))
                 }
-                error => self.problem("tls_key", format!("{key_path} cannot be used: {error}")),
+                _ => {
+                    let what = format!("{key_path} cannot be used: the key is damaged, or of an unsupported type or size. {USABLE_KEYS}");
+                    self.problem("tls_key", what)
+                }
             }]
         })?;
         Ok(ServerCertificate {
