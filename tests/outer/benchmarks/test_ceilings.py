@@ -1,7 +1,7 @@
 """Estimates what three nodes would carry with any number of cores: the rate at which their busiest task or thread takes a whole core.
 
 Batches grow with the rate, so it extrapolates from the slope between two rates. `--magpie` must have tokio's hooks:
-`RUSTFLAGS="--cfg tokio_unstable" cargo build --release`.
+`RUSTFLAGS="--cfg tokio_unstable" cargo build --release`. With one partition, its tasks carry the whole load.
 """
 
 import re
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.timeout(0)
 
 SAMPLED_S, RUN_S = 3, 6
 SHOWN = 5
-BUSY_TASK = re.compile(r"busy task id=(\d+) place=\S*?((?:crates|[\w-]+-\d[\d.]*)/\S+):\d+ cores=(\S+)")
+BUSY_TASK = re.compile(r"busy task place=\S*?((?:crates|[\w-]+-\d[\d.]*)/\S+):\d+ cores=(\S+)")
 
 
 @dataclass(frozen=True)
@@ -45,7 +45,7 @@ LOADS = {
     "fan_in": Load("fanin -q 1 --publishers 100 --subscribers 1", (50_000, 200_000)),
     "share_group": Load("fanin -q 1 --publishers 100 --subscribers 16 --shared", (30_000, 120_000)),
     "connects": Load("connect", (1000, 4000), "magpie_listener_connects_total"),
-    "messenger": Load("messenger --users 2000 --online 500 --requests 1", (200, 800)),
+    "messenger": Load("messenger --users 2000 --online 500 --requests 1", (300, 1200)),
 }
 
 
@@ -69,12 +69,11 @@ def sample(cluster: Cluster) -> Counter[str]:
     busiest: Counter[str] = Counter()
     for node, (threads, offset) in zip(cluster.nodes, before, strict=True):
         busiest |= Counter({name: seconds / SAMPLED_S for name, seconds in (threads_s(node) - threads).items()})
-        tasks: Counter[tuple[str, str]] = Counter()
-        for task, place, cores in BUSY_TASK.findall(node.log.read_bytes()[offset:].decode()):
-            tasks[task, place] += float(cores) / SAMPLED_S
+        tasks: Counter[str] = Counter()
+        for place, cores in BUSY_TASK.findall(node.log.read_bytes()[offset:].decode()):
+            tasks[place] += float(cores) / SAMPLED_S
         assert tasks, "the binary logs no times of tasks: build it with --cfg tokio_unstable"
-        for (_, place), cores in tasks.items():
-            busiest |= Counter({place: cores})
+        busiest |= tasks
     return busiest
 
 
@@ -90,7 +89,7 @@ def measure(cluster: Cluster, load: Load, rate: int) -> Counter[str]:
 
 @pytest.mark.parametrize("name", LOADS)
 def test_ceilings(magpie: Path, name: str, parameter: Callable[[str, int], int]) -> None:
-    load, partitions = LOADS[name], parameter("partitions", 8)
+    load, partitions = LOADS[name], parameter("partitions", 1)
     cluster = messenger_cluster(magpie, 3, partitions) if name == "messenger" else Cluster(magpie, settings={"partitions": partitions})
     with started(cluster.configure({"log_level": "info,task_times=debug"})):
         time.sleep(MESSENGER_SETTLE_S)

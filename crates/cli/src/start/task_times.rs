@@ -1,10 +1,9 @@
-//! Sums the CPU time of each task, and logs the busiest ones every second. However many cores a node has, a task uses only one.
+//! Sums the CPU time of each task, and logs every second the busiest one from each place that spawns tasks. However many cores a node has, a task uses only one.
 //!
 //! Only tokio's unstable hooks also see the tasks of libraries, such as those of Raft. So this needs a build with
 //! `--cfg tokio_unstable`, and the log filter `task_times=debug`.
 
 use std::cell::Cell;
-use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::panic::Location;
 use std::sync::LazyLock;
@@ -18,7 +17,6 @@ use tracing::Level;
 
 const LOG: &str = "task_times";
 const LOGGED_EVERY: Duration = Duration::from_secs(1);
-const LOGGED_MAX: usize = 16;
 
 /// The CPU time of each task since the last log, by the task and the place that has spawned it.
 static TIMES: LazyLock<Mutex<HashMap<(Id, &Location<'_>), Duration>>> =
@@ -46,11 +44,14 @@ fn log_busiest() {
         let start = Instant::now();
         std::thread::sleep(LOGGED_EVERY);
         let times = std::mem::take(&mut *TIMES.lock());
-        let (elapsed, mut times) = (start.elapsed(), Vec::from_iter(times));
-        times.sort_unstable_by_key(|(_, time)| Reverse(*time));
-        for ((id, place), time) in times.into_iter().take(LOGGED_MAX) {
+        let (elapsed, mut busiest) = (start.elapsed(), HashMap::new());
+        for ((_, place), time) in times {
+            let longest: &mut Duration = busiest.entry(place).or_default();
+            *longest = time.max(*longest);
+        }
+        for (place, time) in busiest {
             let cores = time.div_duration_f64(elapsed);
-            tracing::debug!(target: LOG, %id, %place, cores, "busy task");
+            tracing::debug!(target: LOG, %place, cores, "busy task");
         }
     }
 }

@@ -73,7 +73,7 @@ pub use outbox::numbers::OutboxNumbers;
 pub use outbox::{Outbox, OutboxBatch};
 pub use queue::index_refusal::IndexRequest;
 pub use queue::kept::Kept;
-pub use queue::queueable::{LogMessages, Queueable, Sender, archivable, queueable};
+pub use queue::queueable::{LogMessages, Queueable, Sender, archivable, for_each_burst, queueable};
 pub use restore::Restore;
 pub use restore::split::Split;
 pub use rows::digest::Digest;

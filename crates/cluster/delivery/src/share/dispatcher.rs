@@ -210,10 +210,12 @@ impl Dispatcher {
 
     fn handle_entry(&mut self, entry: &Entry) {
         // A publisher's burst lies together in the entry, and its topic is matched once.
-        for burst in entry.queueable().chunk_by(|a, b| a.1.topic == b.1.topic) {
-            let messages = burst.iter().map(|(position, it)| (*position, it.qos));
-            self.queues.handle_burst(&burst[0].1.topic, messages);
-        }
+        entry.for_each_burst(|topic, burst| {
+            let messages = burst
+                .iter()
+                .map(|(at, qos)| (Position::at(entry.index, *at), *qos));
+            self.queues.handle_burst(topic, messages);
+        });
     }
 
     /// Finds the groups that have messages to assign and an available member.

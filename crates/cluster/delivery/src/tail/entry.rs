@@ -1,8 +1,8 @@
 //! A log entry, and the messages that it holds for subscribers.
 
 use bytes::Bytes;
-use magpie_codec::TopicName;
-use magpie_state::partition::{PartitionCommand, Queueable, Skip, queueable};
+use magpie_codec::{QoS, TopicName};
+use magpie_state::partition::{PartitionCommand, Queueable, Skip, for_each_burst, queueable};
 use magpie_state::{LogMessage, PartitionId, Position, Record};
 
 /// An entry with more messages probably has a subscriber on every node, so their topics are not checked.
@@ -33,6 +33,13 @@ impl Entry {
         messages
             .map(|message| (Position::at(self.index, message.ordinal), message))
             .collect()
+    }
+
+    /// Passes the same messages by their ordinals, with each topic once for its consecutive ones.
+    pub(crate) fn for_each_burst(&self, visit: impl FnMut(&TopicName, &[(u32, QoS)])) {
+        if let Ok(PartitionCommand::Append(append)) = PartitionCommand::decode(&self.command) {
+            for_each_burst(&append, &self.refused.0, visit);
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use magpie_codec::{QoS, Text, TopicName};
 use super::kept::Kept;
 use crate::partition::batches::skipped::{Skip, Skipped};
 use crate::partition::{PartitionCommand, PartitionState, table};
-use crate::record::skim;
+use crate::record::{Skimmed, skim};
 use crate::wire::read_u8;
 use crate::{
     DecodeError, LogExcerpt, Position, Reach, Record, RecordSummary, RecordTable, published_ms,
@@ -95,6 +95,45 @@ pub fn archivable(
     })
 }
 
+/// As [`queueable`], for a reader that needs only topics. It passes each topic once for its consecutive messages, with their ordinals and QoS.
+///
+/// Several tasks read a command at once, so each slice of it is an update of a contended reference count. This takes one for each burst.
+pub fn for_each_burst(
+    append: &crate::partition::Append,
+    skipped: &[u32],
+    mut visit: impl FnMut(&TopicName, &[(u32, QoS)]),
+) {
+    let (mut rest, mut burst) = (append.records.clone(), Vec::new());
+    let mut topic: Option<TopicName> = None;
+    for ordinal in 0..append.count {
+        let is_next = |it: &Skimmed| {
+            let last = topic.as_ref().map(|it| it.as_str().as_bytes());
+            it.reach.is_queueable(it.qos) && last == Some(&rest[it.topic.clone()])
+        };
+        let (other, qos) = match skim(&rest).filter(is_next) {
+            Some(skimmed) => {
+                rest.advance(skimmed.bytes);
+                (None, skimmed.qos)
+            }
+            None => match next_message(&mut rest, Reach::is_queueable) {
+                Ok(Some((topic, qos, _))) => (Some(topic), qos),
+                Ok(None) => continue,
+                Err(_) => break,
+            },
+        };
+        if let Some(ended) = other.and_then(|it| topic.replace(it)) {
+            visit(&ended, &burst);
+            burst.clear();
+        }
+        if !skipped.contains(&ordinal) {
+            burst.push((ordinal, qos));
+        }
+    }
+    if let Some(topic) = topic {
+        visit(&topic, &burst);
+    }
+}
+
 fn select(
     command: &Bytes,
     append: &crate::partition::Append,
@@ -140,13 +179,13 @@ pub(super) fn next_message(
             rest.advance(skimmed.bytes);
             return Ok(None);
         }
-        let record = rest.split_to(skimmed.bytes);
-        let topic = Text::try_from(record.slice(skimmed.topic)).ok();
+        let topic = Text::try_from(rest.slice(skimmed.topic)).ok();
         let topic = topic.and_then(|topic| TopicName::try_from(topic).ok());
         let sender = match skimmed.sender {
-            Some(user) => Sender::User(record.slice(user)),
-            None => Sender::Client(record.slice(skimmed.client)),
+            Some(user) => Sender::User(rest.slice(user)),
+            None => Sender::Client(rest.slice(skimmed.client)),
         };
+        rest.advance(skimmed.bytes);
         return match topic {
             Some(topic) => Ok(Some((topic, skimmed.qos, sender))),
             None => Err(DecodeError::new("topic name", "not a topic name")),
@@ -290,6 +329,38 @@ mod tests {
             assert_eq!(record.as_ref(), Ok(&records[message.ordinal as usize]));
         }
         assert_eq!(append.record_bytes(7), None);
+    }
+
+    #[test]
+    fn bursts_have_the_same_messages_as_the_list() {
+        let kinds = [
+            publish("a", |_| ()),
+            publish("b", |publish| publish.qos = QoS::ExactlyOnce),
+            publish("a", |publish| publish.qos = QoS::AtMostOnce),
+            publish("a", |publish| publish.reach = Reach::RetainedOnly),
+            Record::NodeAlive { at_ms: 1 },
+        ];
+        for case in 0..kinds.len().pow(4) {
+            let mut bytes = BytesMut::new();
+            (0..4)
+                .for_each(|at| kinds[case / kinds.len().pow(at) % kinds.len()].encode(&mut bytes));
+            let append = Append {
+                stream: NodeIncarnation::default(),
+                seq: 1,
+                has_control: true,
+                count: 4,
+                records: bytes.freeze(),
+            };
+            let (skipped, mut found) = ([case as u32 % 7], Vec::new());
+            for_each_burst(&append, &skipped, |topic, burst| {
+                found.extend(burst.iter().map(|it| (topic.clone(), *it)));
+            });
+            let listed = queueable(&append.records, &append, Skip::Records(&skipped)).into_iter();
+            assert_eq!(
+                found,
+                Vec::from_iter(listed.map(|it| (it.topic, (it.ordinal, it.qos))))
+            );
+        }
     }
 
     #[test]
