@@ -41,7 +41,7 @@ impl FilterChanges {
         self.generation.load(Ordering::SeqCst)
     }
 
-    /// Records one change. Whoever looks a topic up after reading the new generation must find that change.
+    /// Records one change. A lookup that follows a read of the new generation must find that change.
     pub fn record<'a>(&self, filters: impl IntoIterator<Item = &'a TopicFilter>) {
         self.stamp(filters.into_iter().map(|it| self.stamp_of(it)));
     }

@@ -93,7 +93,7 @@ impl Batch {
         })
     }
 
-    /// Appends the rider's record, unless the batch is large. Nobody is told its outcome.
+    /// Appends the rider's record, unless the batch is large. No caller receives its outcome.
     pub(super) fn carry(&mut self, rider: &Rider) {
         if self.count <= CARRIER_RECORDS_MAX
             && let Some(record) = rider()
