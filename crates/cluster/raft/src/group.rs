@@ -435,17 +435,6 @@ impl<M: StateMachine> RaftGroup<M> {
         read_log::read(&self.inner.store, range, applied, snapshot_gap, bytes_max).await
     }
 
-    /// Reads the commands that follow the applied ones, up to about `bytes_max` bytes. Only a replica that [is alone](Self::is_alone) is
-    /// certain to commit them.
-    ///
-    /// # Errors
-    /// The log cannot read an entry.
-    pub async fn read_unapplied(&self, _: RawAccess, bytes_max: usize) -> io::Result<LogRange> {
-        let range = self.applied() + 1..self.log_range().end;
-        let last = range.end.saturating_sub(1);
-        read_log::read(&self.inner.store, range, last, 0..0, bytes_max).await
-    }
-
     /// The indexes of the entries in the log, applied or not.
     #[must_use]
     pub fn log_range(&self) -> Range<u64> {

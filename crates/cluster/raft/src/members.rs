@@ -3,6 +3,7 @@
 //! This module only carries out changes. `control` decides which nodes should be members and which should lead.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::time::Duration;
 
 use magpie_state::{NodeId, StateMachine};
@@ -14,6 +15,7 @@ use tracing::Instrument as _;
 
 use super::entry::{self, Membership, Vote};
 use super::group::RaftGroup;
+use super::{LogRange, RawAccess, read_log};
 
 /// The members of a group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -104,6 +106,17 @@ impl<M: StateMachine> RaftGroup<M> {
             .raft
             .with_raft_state(|state| state.membership_state.effective().nodes().count());
         matches!(count.await, Ok(1))
+    }
+
+    /// Reads the commands that follow the applied ones, up to about `bytes_max` bytes. Only a replica that [is alone](Self::is_alone) is
+    /// certain to commit them.
+    ///
+    /// # Errors
+    /// The log cannot read an entry.
+    pub async fn read_unapplied(&self, _: RawAccess, bytes_max: usize) -> io::Result<LogRange> {
+        let range = self.applied() + 1..self.log_range().end;
+        let last = range.end.saturating_sub(1);
+        read_log::read(&self.inner.store, range, last, 0..0, bytes_max).await
     }
 
     /// Bootstraps the group with these voters. Only one node may ever do so for a group. It has no effect on a replica that is already
