@@ -27,6 +27,8 @@ use probes::Probe;
 const NODES: usize = 3;
 /// The time for which a probe's consequences count after its answer.
 const AFTERMATH: Duration = Duration::from_millis(30);
+/// A periodic task may work in steps for some 200 ms. It must not meet all rounds of a probe.
+const BETWEEN_ROUNDS: Duration = Duration::from_millis(130);
 /// By then the log is trimmed, and the queued messages are in payload files.
 const SETTLES_WITHIN: Duration = Duration::from_secs(12);
 /// Rarer blocks are left out of a profile.
@@ -112,7 +114,7 @@ async fn run(probe: &Probe) -> anyhow::Result<Measured> {
 
 /// Measures the nodes during an operation.
 async fn reading<T>(operation: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<Reading> {
-    sleep(AFTERMATH).await;
+    sleep(BETWEEN_ROUNDS).await;
     meter::reset();
     Box::pin(operation).await?;
     sleep(AFTERMATH).await;
