@@ -28,8 +28,9 @@ def number(value: float) -> str:
 
 
 def processor() -> str:
-    found = re.search(r"^model name\s*: (.+)$", Path("/proc/cpuinfo").read_text(encoding="utf-8"), re.MULTILINE)
-    return found[1] if found else platform.machine()
+    info = Path("/proc/cpuinfo").read_text(encoding="utf-8")
+    found = re.search(r"^model name\s*: (.+)$", info, re.MULTILINE)
+    return f"{found[1]} {'with' if 'avx512ifma' in info else 'without'} AVX-512 IFMA" if found else platform.machine()
 
 
 def table(head: list[str], rows: Iterable[list[str]], left_columns: int = 1) -> str:
