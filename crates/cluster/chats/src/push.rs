@@ -387,8 +387,7 @@ impl Leader<'_> {
             let (group, next) = (self.group.clone(), to.clone());
             let count = events.payloads.len() as u64;
             let (mut payloads, mut with_sources) = (events.payloads, Vec::new());
-            if events.sources.iter().any(Option::is_some)
-                && self.push.control.allows(Version::COPY_ERASURES)
+            if events.sources.iter().any(Option::is_some) 
             {
                 let payloads = std::mem::take(&mut payloads);
                 let now_ms = partitions.clock.later_ms();

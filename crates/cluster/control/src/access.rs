@@ -132,9 +132,6 @@ impl Access {
             let earlier_ms = clock.earlier().ms();
             let later_ms = clock.later_ms();
             let tables = state.access();
-            if state.version() < Version::REVOCATION_ENDS {
-                return tables.revocation_tidying(earlier_ms, later_ms);
-            }
             tables.revocation_upkeep(earlier_ms, later_ms, validity_s)
         })
     }

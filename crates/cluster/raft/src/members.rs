@@ -26,7 +26,7 @@ pub struct Members {
     pub learners: BTreeSet<NodeId>,
     /// Whether the group is in joint consensus, which needs a majority of both the old and the new voters.
     pub is_joint: bool,
-    /// The old and the new voters during joint consensus. The leaders of release 0.7.0 do not report them.
+    /// The old and the new voters during joint consensus.
     pub joint: Option<[BTreeSet<NodeId>; 2]>,
     /// Index of the entry that set this membership; 0 if the group was never initialized.
     pub index: u64,
@@ -51,7 +51,7 @@ impl Members {
     }
 
     /// How many of the voters that `count` the group can lose and still commit; `None` if they are
-    /// no majority. Joint consensus whose two sets are unknown is taken to spare none.
+    /// no majority.
     pub fn spare_voters(&self, counts: impl Fn(NodeId) -> bool) -> Option<u32> {
         let spare = |voters: &BTreeSet<NodeId>| {
             let counted = voters.iter().filter(|node| counts(**node)).count();
@@ -59,7 +59,6 @@ impl Members {
         };
         match &self.joint {
             Some([old, new]) => spare(old).min(spare(new)),
-            None if self.is_joint => spare(&self.voters).map(|_| 0),
             None => spare(&self.voters),
         }
     }

@@ -34,9 +34,9 @@ pub struct Version(pub u32);
 impl Version {
     /// The oldest format in which this release serves clients: that of the previous release. A cluster with an older one raises itself
     /// first, so only `apply` and the code for files may ask for a feature up to this format (ADR 90).
-    pub const FLOOR: Self = Self(8);
+    pub const FLOOR: Self = Self(9);
     /// The release that introduced the format of the [floor](Self::FLOOR).
-    pub const FLOOR_RELEASE: &str = "0.7.0";
+    pub const FLOOR_RELEASE: &str = "0.8.0";
 
     /// The error with which a cluster of this format refuses a node that reads only formats up to `newest`.
     #[must_use]

@@ -55,7 +55,6 @@ pub(crate) use http_api::publish as publish_by_api;
 pub use http_api::{Accepted, NewMessage, NotPublished};
 pub(crate) use packet_ids::InheritedIds;
 use refusal::{Cause, Refusal};
-use retained::new_stamp;
 use scheduled::Delay;
 pub(crate) use strict_order::StrictOrder;
 
@@ -331,7 +330,7 @@ impl Publisher {
             let mut stamp = None;
             if outgoing.retain && !matches!(outgoing.purpose, Purpose::Scheduled(_)) {
                 self.retain_behind(cluster, partition, &outgoing.message.topic);
-                stamp = new_stamp(cluster);
+                stamp = Some(cluster.retained.hybrid_clock().stamp());
             }
             return self.publish_replicated(partition, &outgoing, Reach::Subscribers, stamp);
         }
@@ -340,7 +339,7 @@ impl Publisher {
             let partition = cluster.partition_of(&outgoing.message.topic);
             self.retain_behind(cluster, partition, &outgoing.message.topic);
             // The message is acknowledged when it is both committed there and received by the other nodes.
-            let stamp = new_stamp(cluster);
+            let stamp = Some(cluster.retained.hybrid_clock().stamp());
             self.publish_replicated(partition, &outgoing, Reach::RetainedOnly, stamp);
             let mut batches = self.replicated.iter_mut();
             if let Some(batch) = batches.rfind(|it| it.partition == partition) {

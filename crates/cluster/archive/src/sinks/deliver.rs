@@ -482,10 +482,10 @@ impl<'a> Delivery<'a> {
             dead_letter,
         };
         let omitted = std::mem::take(&mut self.omitted);
-        let can_count = self.sinks.control.allows(Version::SINK_TEMPLATES);
-        let command = match can_count && omitted != SinkOmissions::default() {
-            true => SinkCommand::StepOver(step, omitted),
-            false => SinkCommand::Step(step),
+        let command = if omitted == SinkOmissions::default() {
+            SinkCommand::Step(step)
+        } else {
+            SinkCommand::StepOver(step, omitted)
         };
         propose(group, &PartitionCommand::Sinks(Box::new(command))).await?;
         group.with_state(|state| (state.sink(id)?.cursor == self.cursor).then_some(()))?;

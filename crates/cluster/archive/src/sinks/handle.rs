@@ -168,13 +168,7 @@ impl Sinks {
     /// See [`SinkError`].
     pub fn check_destination(&self, destination: &Destination) -> Result<(), SinkError> {
         let checked = destination.validate();
-        checked.map_err(|error| invalid(error.field, error.to_string()))?;
-        let needed = Requirement::SINK_TEMPLATES;
-        let is_shaped = destination.condition.is_some() || destination.body.is_some();
-        if is_shaped && !self.control.allows(needed.version) {
-            return Err(Error::TooNew(needed).into());
-        }
-        Ok(())
+        checked.map_err(|error| invalid(error.field, error.to_string()))
     }
 
     /// Checks a sink as [`add`](Self::add) does, without any request.

@@ -96,10 +96,6 @@ impl TopicMemberships {
         &self,
         filter: &TopicFilter,
     ) -> Result<Vec<PartitionId>, Error> {
-        if !self.control.allows(Version::GROUP_CLOSING) {
-            let why = "counting or closing a group needs data format 9: upgrade all nodes, and run magpie ctl upgrade";
-            return Err(Error::Refused(why.to_owned()));
-        }
         let mut partitions = Vec::from_iter(self.partitions.all());
         if filter.is_exact() {
             let own = partition_of(filter.as_str(), self.partitions.count());

@@ -128,7 +128,6 @@ impl Leader<'_> {
         });
         self.withdrawing.quiet.retain(|at| *at > from.after);
         self.find_quiet(&erasures).await;
-        let has_queue = self.push.control.allows(Version::QUEUED_WITHDRAWALS);
         for (at, erasure) in erasures {
             match erasure {
                 Erasure::Sender(user) => self.sent.as_mut()?.forget(&user),
@@ -138,7 +137,7 @@ impl Leader<'_> {
                 Erasure::Message(topic, position) if self.may_be_pushed(&topic, position) => {
                     let done = step.to.round.take().map(|it| it.client);
                     let mut done = done.unwrap_or_else(|| ClientId(Text::default()));
-                    let has_room = has_queue && queued + step.queue.len() < QUEUED_WITHDRAWALS_MAX;
+                    let has_room = queued + step.queue.len() < QUEUED_WITHDRAWALS_MAX;
                     if has_room && self.may_be_large(&topic, position) {
                         let (from, to) = (None, Some(done));
                         step.queue.push(QueuedWithdrawal {

@@ -135,9 +135,7 @@ impl Eraser {
                     "the erasure is committed, but a node has not confirmed it; repeat the request",
                 )
             })?;
-            if self.control.allows(Version::COPY_ERASURES) {
-                let _ = timeout(FORWARDED_WITHIN, self.drain_outboxes(&partitions)).await;
-            }
+            let _ = timeout(FORWARDED_WITHIN, self.drain_outboxes(&partitions)).await;
             let positions = partitions.into_iter().zip(positions).collect();
             self.announce(&erasure, &topics, &positions).await?;
             is_settled.then_some(()).ok_or(Error::Unknown(

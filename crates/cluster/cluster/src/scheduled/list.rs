@@ -105,9 +105,7 @@ pub(crate) async fn count(
         ask(context, partition, request)
     };
     let replies = try_join_all(Vec::from_iter(partitions.into_iter().map(count))).await?;
-    // A leader of release 0.7.0 lists the messages instead.
-    let counts = replies.iter().map(|it| it.count + it.places.len() as u64);
-    Ok(counts.sum())
+    Ok(replies.iter().map(|it| it.count).sum())
 }
 
 async fn ask(

@@ -79,10 +79,8 @@ impl OutageKeeper {
                 continue;
             };
             let leads_since = *leads_since.get_or_insert_with(Instant::now);
-            if self.control.allows(Version::PARTIAL_AVAILABILITY) {
-                self.mark(leads_since).await;
-                self.lift(control, &mut returning).await;
-            }
+            self.mark(leads_since).await;
+            self.lift(control, &mut returning).await;
         }
     }
 

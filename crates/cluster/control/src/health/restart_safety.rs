@@ -196,8 +196,8 @@ mod tests {
         assert!(check(five(), &[4, 5], &[]));
         let mut joint = five();
         joint.members.is_joint = true;
-        assert!(check(joint.clone(), &[], &[]));
         joint.members.joint = Some([ids(&[1, 2, 3, 4, 5]), ids(&[1, 2, 3])]);
+        assert!(check(joint.clone(), &[], &[]));
         assert!(check(joint.clone(), &[3], &[]));
         assert!(
             !check(joint, &[2, 3], &[]),
@@ -218,8 +218,6 @@ mod tests {
         assert_eq!(spare(&report(&[1, 2, 3, 4, 5], &[], &[]), &[]), Some(2));
         let mut moving = report(&[1, 2, 3, 4], &[], &[]);
         assert_eq!(spare(&moving, &[]), Some(1));
-        moving.members.is_joint = true;
-        assert_eq!(spare(&moving, &[]), Some(0));
         moving.members.joint = Some([ids(&[1, 2, 3]), ids(&[1, 2, 4])]);
         assert_eq!(spare(&moving, &[]), Some(1));
         assert_eq!(spare(&moving, &[3, 4]), Some(0));

@@ -157,9 +157,7 @@ impl PartitionLeader {
         };
         let mut limits = self.node.config.limits(partitions);
         limits.memory = self.budget.share_of(partition, group);
-        if self.control.allows(Version::MEMORY_WEIGHTS) {
-            limits.weights = MemoryWeights::to_commit();
-        }
+        limits.weights = MemoryWeights::to_commit();
         if group.with_state(PartitionState::limits) != limits {
             let command = PartitionCommand::SetLimits(limits).encode();
             // The next round retries on failure.

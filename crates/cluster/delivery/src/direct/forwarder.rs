@@ -130,13 +130,12 @@ impl Forwarder {
                 }
             });
             let nodes = state.routes().nodes_for(topic);
-            let has_gaps = state.version() >= Version::QOS0_GAPS;
             let rules = state.qos0_rules();
             TopicRoutes {
                 is_forwarded: nodes.iter().any(|node| *node != self.node)
                     || !state.sinks().sinks.is_empty(),
                 stores_qos0: state.qos0_filters().any(|filter| filter.matches(topic)),
-                qos0_rules: RuleSet::of(rules.filter(|it| has_gaps && it.filter.matches(topic))),
+                qos0_rules: RuleSet::of(rules.filter(|it| it.filter.matches(topic))),
                 local_shares: shares.map(Vec::into_boxed_slice),
             }
         })

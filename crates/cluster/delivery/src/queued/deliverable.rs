@@ -35,9 +35,6 @@ impl Queued {
         mut session: StoredSession,
         suspended: &[StoredSubscription],
     ) -> Option<Record> {
-        if !self.control.allows(Version::LOSS_FLAGS) {
-            return None;
-        }
         let filters: HashSet<_> = suspended.iter().map(|it| &it.filter).collect();
         session
             .subscriptions

@@ -32,7 +32,7 @@ impl Eviction {
     /// Flags the sessions for which any of these messages is queued. Returns `None` if a partition
     /// has not confirmed that; the messages must then stay.
     pub(super) async fn flag_sessions(&self, lost: Vec<LostTopic>) -> Option<()> {
-        if lost.is_empty() || !self.has_flags() {
+        if lost.is_empty() {
             return Some(());
         }
         let within = self.config.for_call(COMMITTED_WITHIN);
@@ -57,7 +57,7 @@ impl Eviction {
         upto: Position,
         flagged: &mut FlaggedReaders,
     ) -> Option<()> {
-        if lost.is_empty() || !self.has_flags() {
+        if lost.is_empty() {
             return Some(());
         }
         let mut steps = Vec::from_iter(steps_to_tell(lost));
@@ -120,9 +120,5 @@ impl Eviction {
         let proposals = Vec::from_iter(commands.iter().map(|it| propose(&self.group, it)));
         let indexes = join_all(proposals).await;
         indexes.iter().all(Option::is_some).then_some(())
-    }
-
-    fn has_flags(&self) -> bool {
-        self.group.with_state(|it| it.version()) >= Version::LOSS_FLAGS
     }
 }

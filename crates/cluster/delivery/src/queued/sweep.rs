@@ -57,7 +57,7 @@ impl Passes {
             }
             let upto = index.size().newest_kept;
             let now = query.revisions(partition, group, upto).await?;
-            if began_at.is_some_and(|it| now.are_unchanged_since(&it)) {
+            if began_at.is_some_and(|it| it == now) {
                 magpie_failpoint::case!("a sweep is skipped");
                 self.began_at = Some(now);
                 return Some(());

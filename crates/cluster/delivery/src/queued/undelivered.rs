@@ -55,14 +55,7 @@ pub(super) struct Revisions {
     share_groups: u64,
     pushed: Option<Position>,
     /// The revision of each partition that was asked.
-    sessions: Vec<(u16, Option<u64>)>,
-}
-
-impl Revisions {
-    /// Whether nothing has changed since `earlier`. A node of release 0.7.0 does not tell.
-    pub(super) fn are_unchanged_since(&self, earlier: &Self) -> bool {
-        self == earlier && self.sessions.iter().all(|(_, it)| it.is_some())
-    }
+    sessions: Vec<(u16, u64)>,
 }
 
 /// One reply of a partition.
@@ -225,7 +218,7 @@ impl UndeliveredQuery<'_> {
             };
             Some((
                 sessions,
-                self.send(group, sessions, request).await?.revision,
+                self.send(group, sessions, request).await?.revision?,
             ))
         });
         let revisions = join_all(Vec::from_iter(revisions)).await;

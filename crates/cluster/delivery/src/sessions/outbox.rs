@@ -189,8 +189,7 @@ impl Outbox {
             ..
         } = &self.parts.sessions;
         // Without a lease, this node may not know the mark.
-        while control.allows(Version::PARTIAL_AVAILABILITY)
-            && !health.lease.is_valid(std::time::Instant::now())
+        while !health.lease.is_valid(std::time::Instant::now())
             && control.catch_up().await.is_err()
         {}
         partitions.outages().until_drained(self.target).await

@@ -64,6 +64,5 @@ async fn serve(
     let ids = group.with_state(|state| state.unreleased(&ClientId(client)));
     Ok(proto::UnreleasedReply {
         packet_ids: ids.iter().map(|id| u32::from(id.number())).collect(),
-        is_listed: true,
     })
 }

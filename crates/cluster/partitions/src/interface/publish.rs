@@ -130,7 +130,7 @@ pub struct TopicRoutes {
     pub is_forwarded: bool,
     /// A history rule or a sink stores the topic's QoS 0 messages.
     pub stores_qos0: bool,
-    /// The history rules that get a gap if such a copy is dropped. None do before data format 9.
+    /// The history rules that get a gap if such a copy is dropped.
     pub qos0_rules: RuleSet,
     /// The matching share groups, if all their members are on this node. Otherwise a node must be chosen for each message.
     pub local_shares: Option<Box<[TopicFilter]>>,

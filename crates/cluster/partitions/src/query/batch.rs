@@ -124,7 +124,6 @@ async fn call(channel: PeerChannel, waiting: Vec<Waiting>) {
         let mut results = client
             .batch(proto::BatchRequest {
                 queries,
-                takes_others: true,
             })
             .await?
             .into_inner();

@@ -196,8 +196,6 @@ impl Version {
 
 /// Release 0.8.0: data format 9.
 impl Version {
-    /// The newest format that this release reads and writes.
-    pub const NEWEST: Self = Self(9);
     /// The removal of an ACL rule can be refused if it is the last one.
     pub const LAST_RULE_GUARD: Self = Self(9);
     /// The replication factor can change in a running cluster.
@@ -235,4 +233,10 @@ impl Version {
     pub const GROUP_CLOSING: Self = Self(9);
     /// A withdrawal with many recipients waits in a queue, so that other erasures pass it.
     pub const QUEUED_WITHDRAWALS: Self = Self(9);
+}
+
+/// Release 0.9.0: data format 10.
+impl Version {
+    /// The newest format that this release reads and writes.
+    pub const NEWEST: Self = Self(10);
 }

@@ -76,23 +76,16 @@ impl Tables {
             now_ms: earlier_ms,
             expired_before_s,
         });
-        self.revocation_tidying(0, later_ms).or(ending)
+        self.revocation_tidying(later_ms).or(ending)
     }
 
-    /// Like [`revocation_upkeep`](Self::revocation_upkeep), in data format 8. There, open-ended
-    /// revocations cannot end.
-    #[must_use]
-    pub fn revocation_tidying(&self, earlier_ms: u64, later_ms: u64) -> Option<Change> {
-        let times = &self.revocation_times;
-        // The change goes by the stored ends, so it must not reach that of an open-ended one.
-        let earlier_ms = times.open.first().map_or(earlier_ms, |(valid_from_s, _)| {
-            earlier_ms.min((valid_from_s + FORMER_DEFAULT_S - 1).saturating_mul(1000))
-        });
-        let mut untidy = up_to(&times.ends, earlier_ms).chain(times.ahead(later_ms));
-        let is_due = untidy.next().is_some() || self.is_lowest_iat_ahead(later_ms);
+    /// The change that corrects the revocations which a wrong clock has dated ahead.
+    fn revocation_tidying(&self, later_ms: u64) -> Option<Change> {
+        let is_ahead = self.revocation_times.ahead(later_ms).next().is_some();
+        let is_due = is_ahead || self.is_lowest_iat_ahead(later_ms);
         is_due.then_some(Change::TidyRevocations {
             revision: self.now.revision,
-            earlier_ms,
+            earlier_ms: 0,
             later_ms,
         })
     }

@@ -114,11 +114,8 @@ fn without_a_duration_a_revocation_lasts_for_good_also_if_it_is_of_format_8() {
         change(&mut tables, Change::RevokeTokens { user, revocation });
     }
     let later_ms = NOW_MS + 200 * YEAR_MS;
-    let in_format_8 = tables.revocation_tidying(later_ms, later_ms).unwrap();
-    change(&mut tables, in_format_8);
-    assert_eq!(tables.revocation_tidying(later_ms, later_ms), None);
-    assert_eq!(tables.snapshot().revocation("di"), None);
     keep_up(&mut tables, later_ms, None);
+    assert_eq!(tables.snapshot().revocation("di"), None);
     let refused = ["ann", "ben", "cy"].map(|it| is_refused(&tables, it, NOW_S, later_ms));
     assert_eq!(refused, [true, true, false]);
 }

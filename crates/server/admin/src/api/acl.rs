@@ -278,7 +278,7 @@ async fn remove(
     Query(params): Query<RemovalParams>,
 ) -> Result<(Extension<Details>, Json<RemovedRule>), ApiError> {
     let id = RuleId(id);
-    let cluster = state.current_cluster().await?;
+    state.current_cluster().await?;
     let policy = state.policy()?;
     let rules = policy.tables().rules();
     let rule = rules.get(&id).cloned();
@@ -290,7 +290,7 @@ async fn remove(
         return Err(ApiError::new(StatusCode::CONFLICT, what).field("open"));
     }
     // Another request may remove the other rules meanwhile.
-    let change = if keeps_last && cluster.allows(Version::LAST_RULE_GUARD) {
+    let change = if keeps_last {
         Change::RemoveRuleUnlessLast { id }
     } else {
         Change::RemoveRule { id }

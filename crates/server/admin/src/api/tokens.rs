@@ -171,7 +171,6 @@ async fn revoke(
         cluster.scheduler.count_of(&query.user).await.ok()
     };
     let validity_s = cluster.access.token_validity_s();
-    let validity_s = validity_s.filter(|_| cluster.allows(Version::REVOCATION_ENDS));
     // An earlier revocation may last longer.
     let stored = state.policy()?.tables().revocation(&query.user);
     let revocation = stored.map_or(revocation, |it| it.merged(revocation));
@@ -219,7 +218,7 @@ async fn lift_lowest_iat(State(state): State<SharedState>) -> Result<StatusCode,
 /// Keeps only a digest of the name in the revocation of an erased user, if there is one.
 pub(super) async fn erase_name(state: &state::State, user: &str) -> Result<(), ApiError> {
     let is_revoked = state.policy()?.tables().revocation(user).is_some();
-    if is_revoked && state.formed_cluster()?.allows(Version::REVOCATION_ENDS) {
+    if is_revoked {
         let user = user.to_owned();
         state
             .change_access(Change::EraseRevokedName { user })

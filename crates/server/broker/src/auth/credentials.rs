@@ -44,11 +44,10 @@ pub(crate) fn client_key(peer: &Peer) -> Option<KeyHash> {
     Some(KeyHash(details.key_sha256))
 }
 
-/// The client's certificates for a scheduled message, if the data format can store them.
-pub(crate) fn stored_certificates(peer: &Peer, cluster: &Cluster) -> CertificateChain {
+/// The client's certificates, for a message that is published later.
+pub(crate) fn stored_certificates(peer: &Peer) -> CertificateChain {
     let presented = peer.certificate.as_ref();
-    let storable = presented.filter(|_| cluster.allows(Version::SCHEDULED_CERTIFICATES));
-    storable.map(|it| it.chain.encode()).unwrap_or_default()
+    presented.map(|it| it.chain.encode()).unwrap_or_default()
 }
 
 /// Like [`reason`], but says why a certificate has not authenticated a client that needed one.

@@ -50,7 +50,7 @@ impl Publishing<'_> {
             .permit(topic, outgoing.qos, outgoing.retain);
         let cluster = &self.node.cluster;
         let key = client_key(&self.handle.peer);
-        let certificates = stored_certificates(&self.handle.peer, cluster);
+        let certificates = stored_certificates(&self.handle.peer);
         outgoing.purpose = Purpose::scheduled(cluster, seconds, permit, key, certificates);
         Ok(())
     }

@@ -47,8 +47,6 @@ impl Outgoing {
             Cause::InvalidMessage.because(
                 "a receipt needs QoS 1 or 2, no RETAIN, and a topic that is not of the direct class",
             )
-        } else if !cluster.allows(Version::RECEIPTS) {
-            Cause::NotEnabled.because("receipts need data format 9: run `magpie ctl upgrade`")
         } else {
             return Ok(());
         })

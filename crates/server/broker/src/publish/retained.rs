@@ -17,8 +17,8 @@ impl Publisher {
         partition: PartitionId,
         outgoing: &Outgoing,
     ) {
-        let stamp = new_stamp(cluster);
-        let seen_index = stamp.map(|_| self.deliverer.positions().last_begun(partition));
+        let stamp = cluster.retained.hybrid_clock().stamp();
+        let seen_index = self.deliverer.positions().last_begun(partition);
         let (_, owner) = self.key_and_owner(outgoing);
         let head = PublishHead {
             client: &self.client,
@@ -34,8 +34,8 @@ impl Publisher {
             condition: None,
             is_exempt: false,
             extensions: Extensions {
-                retained_stamp: stamp,
-                seen_index,
+                retained_stamp: Some(stamp),
+                seen_index: Some(seen_index),
                 ..Extensions::NONE
             },
         };
@@ -101,13 +101,6 @@ impl Publisher {
         let partitions = std::mem::take(&mut self.retained_partitions);
         (!partitions.is_empty()).then(|| cluster.retained.retained_by(partitions))
     }
-}
-
-/// A stamp for a retained write that a client makes now, if the cluster's data format has stamps.
-pub(super) fn new_stamp(cluster: &Cluster) -> Option<u64> {
-    cluster
-        .allows(Version::RETAINED_STAMPS)
-        .then(|| cluster.retained.hybrid_clock().stamp())
 }
 
 /// Retained QoS 0 messages that must follow the submissions of their burst. Dropping this hands them to the cluster, so they are stored even if the

@@ -73,7 +73,7 @@ pub(crate) async fn on_resume(
     let mut denied: Vec<_> = denied.collect();
     let lost = count_queued(&sessions.cluster, session, &denied).await;
     let has_loss = lost != Some(0) || session.subscriptions.iter().any(has_gap);
-    if has_loss && sessions.cluster.allows(Version::LOSS_FLAGS) {
+    if has_loss {
         let record = LossRecord::Resuming {
             client: client.clone(),
             epoch,
@@ -238,7 +238,7 @@ impl SuspensionChanges {
     ) -> Result<(), Error> {
         let has_gap = self.to_reactivate.iter().any(has_gap);
         let may_lose = self.lost_permission && !self.suspended.is_empty();
-        if (has_gap || may_lose) && cluster.allows(Version::LOSS_FLAGS) {
+        if has_gap || may_lose {
             let flagging = flag_loss(cluster, client, epoch, cursors, &self.suspended, has_gap);
             Box::pin(flagging).await?;
         }

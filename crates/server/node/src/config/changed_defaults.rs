@@ -38,6 +38,6 @@ pub(super) fn affecting(merged: &Merged, broker: &magpie_broker::Config) -> Vec<
     changes
         .into_iter()
         .filter(|(_, applies, _)| *applies)
-        .map(|(key, _, what)| merged.locate(key, format!("since 0.8.0, {what}")))
+        .map(|(key, _, what)| merged.locate(key, format!("since 0.9.0, {what}")))
         .collect()
 }

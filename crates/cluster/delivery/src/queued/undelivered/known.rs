@@ -45,7 +45,7 @@ impl KnownSessions {
     }
 }
 
-/// A node of release 0.7.0 sends no summary, so it is asked about every topic.
+/// A reply without a summary rules out no topic.
 pub(super) fn summary_of(reply: &proto::NeededReply) -> FilterSummary {
     let Some(summary) = &reply.summary else {
         return FilterSummary::everything();

@@ -21,30 +21,6 @@ pub struct Requirement {
     feature: &'static str,
 }
 
-impl Requirement {
-    /// The state does not interpret a sink's destination, so its proposer checks this.
-    pub const SINK_TEMPLATES: Self = Self {
-        version: Version::SINK_TEMPLATES,
-        feature: "a sink's condition or template",
-    };
-    const LAST_RULE_GUARD: Self = Self {
-        version: Version::LAST_RULE_GUARD,
-        feature: "a guarded removal of a rule",
-    };
-    const PARTIAL_AVAILABILITY: Self = Self {
-        version: Version::PARTIAL_AVAILABILITY,
-        feature: "marking a partition as unavailable",
-    };
-    const REPLICATION_FACTOR: Self = Self {
-        version: Version::REPLICATION_FACTOR,
-        feature: "changing the replication factor",
-    };
-    const REVOCATION_ENDS: Self = Self {
-        version: Version::REVOCATION_ENDS,
-        feature: "lifting a revocation",
-    };
-}
-
 impl ControlCommand {
     /// The oldest data format in which this command may be proposed.
     #[must_use]
@@ -86,7 +62,13 @@ impl ControlCommand {
                 partition: _,
                 replicas: _,
             }
+            | Self::SetReplicationFactor { factor: _ }
             | Self::MarkFounded { partitions: _ }
+            | Self::MarkUnavailable { partitions: _ }
+            | Self::LiftUnavailable {
+                marks: _,
+                confirmed: _,
+            }
             | Self::SetDirect { filters: _ }
             | Self::SetService {
                 node: _,
@@ -161,12 +143,6 @@ impl ControlCommand {
             Self::Sinks(SinkChange::Add(sink)) => match sink.start {
                 SinkStart::Now | SinkStart::History { from_ms: _ } => None,
             },
-            Self::MarkUnavailable { partitions: _ }
-            | Self::LiftUnavailable {
-                marks: _,
-                confirmed: _,
-            } => Some(Requirement::PARTIAL_AVAILABILITY),
-            Self::SetReplicationFactor { factor: _ } => Some(Requirement::REPLICATION_FACTOR),
             Self::Access(change) => of_access(change),
         }
     }
@@ -240,15 +216,15 @@ fn of_access(change: &Change) -> Option<Requirement> {
             revision: _,
             earlier_ms: _,
             later_ms: _,
-        } => None,
-        Change::RemoveRuleUnlessLast { id: _ } => Some(Requirement::LAST_RULE_GUARD),
-        Change::EndRevocations {
+        }
+        | Change::RemoveRuleUnlessLast { id: _ }
+        | Change::EndRevocations {
             now_ms: _,
             expired_before_s: _,
         }
         | Change::LiftRevocation { user: _ }
         | Change::LiftLowestIat
-        | Change::EraseRevokedName { user: _ } => Some(Requirement::REVOCATION_ENDS),
+        | Change::EraseRevokedName { user: _ } => None,
     }
 }
 

@@ -102,11 +102,6 @@ impl Chats {
         windows: impl Fn(&TopicMembership) -> Option<Vec<HistoryWindow>>,
     ) -> Result<Timeline, Failure> {
         self.require_chats()?;
-        if !self.cluster.allows(Version::TIMELINES) {
-            let error =
-                "a timeline needs data format 9: upgrade all nodes, and run magpie ctl upgrade";
-            return Err(Failure::new(Code::NotEnabled, error));
-        }
         let _startup = self.startups.begin();
         let filter = query.filter.as_ref();
         // Positions are used again after a restore, and a cursor knows only the messages of its kinds.
