@@ -6,7 +6,7 @@ import pytest
 
 from kit.api import path
 from kit.cluster import Cluster
-from storage.stored import features, format_7, format_8
+from storage.stored import features, format_7, format_8, format_9
 from storage.stored.sample import ANN, CHAT, JOBS, LOG, NAMES, SETTINGS, SHORT_HOLD, awaiting_will, case, mosquitto, publish_once, unpack
 
 pytestmark = pytest.mark.default
@@ -17,6 +17,7 @@ BACKUPS = {
     "format-6": ["magpie.backup", "chain", "awaiting"],
     "format-7": ["magpie.backup", "chain", "awaiting"],
     "format-8": ["magpie.backup", "chain", "awaiting"],
+    "format-9": ["magpie.backup", "chain", "awaiting"],
 }
 
 
@@ -27,6 +28,7 @@ def test_all_is_restored(magpie, long, name, source):
         home = cluster.home / "sample"
         home.mkdir()
         unpack(name, home)
+        format_9.load_revocation_list(cluster, home)
         sources = ["--from-data-dir", home / "node1", home / "node3"] if source == "directories" else [home / source]
         with completed(cluster, home) if source == "awaiting" else cluster.restored(*sources, "--yes"):
             (node,) = cluster.nodes

@@ -21,7 +21,7 @@ from kit.mqtt.background import Recorder
 from kit.mqtt.blocking import Client
 from report import check, wait_until
 from storage.inspection import history, payloads
-from storage.stored import format_7, format_8
+from storage.stored import format_7, format_8, format_9
 from storage.stored.sample import DECADE_S, mosquitto
 
 TOPIC = "groups/42"
@@ -168,12 +168,14 @@ def check_stored(node, home, is_restored=False):
         assigned = json.loads((home / FORMAT_6).read_text())
         check_memberships(node, assigned["sync"], is_restored)
         check_erasures(node, assigned["announced"])
-        rates = {it["name"]: it["rate"] for it in node.api.get("/sinks")["sinks"] if it["name"] != format_8.SINK}
+        rates = {it["name"]: it["rate"] for it in node.api.get("/sinks")["sinks"] if it["name"] not in (format_8.SINK, *format_9.SINKS.values())}
         check(rates == {"archive": None, "bridge": SINK_RATE}, f"the rates of the sinks are {rates}")
     if (home / format_7.FILE).exists():
         format_7.check_stored(node, home, is_restored)
     if (home / format_8.FILE).exists():
         format_8.check_stored(node, home, is_restored)
+    if (home / format_9.FILE).exists():
+        format_9.check_stored(node, home, is_restored)
 
 
 def check_memberships(node, sync, is_restored):
@@ -253,6 +255,8 @@ def check_delivered(node, home):
         check_delete_of_scheduled(node, home)
     if (home / format_8.FILE).exists():
         format_8.check_delivered(node, home)
+    if (home / format_9.FILE).exists():
+        format_9.check_delivered(node, home)
     queued = mosquitto("sub", node, "-q", "1", "-i", "member", "-c", *BEN, "-t", "none", "-C", str(len(KEPT)), "-W", "60")
     check(queued == KEPT, f"the member received {queued}")
     bodies = []

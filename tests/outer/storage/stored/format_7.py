@@ -12,12 +12,12 @@ from pathlib import Path
 
 import packets
 from kit.api import Json, path
-from kit.chats import ask, device, marker_path
+from kit.chats import ask, marker_path
 from kit.cluster import Node
 from kit.mqtt.blocking import Client
 from report import check, wait_until
 from storage.inspection import files_with, history, payloads
-from storage.stored.sample import DECADE_S, WILL_DELAY_S
+from storage.stored.sample import DECADE_S, WILL_DELAY_S, device
 
 FILE = "format-7.json"
 GUILDS = ("filed", "logged")

@@ -14,13 +14,13 @@ import packets
 from doors import Door
 from kit import certificates, webhook
 from kit.api import Json, path
-from kit.chats import device, marker_path
+from kit.chats import marker_path
 from kit.cluster import Cluster, Node
 from kit.mqtt.blocking import Client
 from report import check, wait_until
 from storage.inspection import accepts_token, files_with, history, payloads
 from storage.stored import format_7
-from storage.stored.sample import DECADE_S, WILL_DELAY_S, mosquitto, persistent
+from storage.stored.sample import DECADE_S, WILL_DELAY_S, device, mosquitto, persistent
 
 FILE = "format-8.json"
 PARTS = ("filed", "logged")

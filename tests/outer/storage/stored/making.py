@@ -10,7 +10,7 @@ from kit.cluster import Cluster
 from kit.mqtt.blocking import Client
 from report import check
 from storage.inspection import payloads
-from storage.stored import features, format_7, format_8
+from storage.stored import features, format_7, format_8, format_9
 from storage.stored.sample import ANN, CHAT, JOBS, LOG, SAMPLES, SampleCluster, expect, mosquitto, persistent, publish_once, publish_unreleased
 
 CONTENT = ("node1", "node2", "node3", "packet_id", "id", "calls", "api_key", "magpie.backup", "chain", "awaiting")
@@ -21,6 +21,7 @@ def make(name: str, magpie: Path) -> None:
     check(not archive.exists(), f"{archive} exists, and a sample is never made again")
     cluster = SampleCluster(magpie).configure({"history.erase_old_within": "366d"})
     door = format_8.listen(cluster)
+    devices_door = format_9.listen(cluster)
     home = cluster.home
     one, two, three = cluster.nodes
     with cluster.keeping_home():
@@ -29,25 +30,32 @@ def make(name: str, magpie: Path) -> None:
             three.stop()
             three.start()
             cluster.wait_ready()
+            format_9.end_revocation(one, home)
             make_queues(cluster)
             format_7.make_rules(one)
             format_8.make_rules(one)
+            format_9.make_rules(one)
             format_8.make_part(one, home, door, "filed")
+            format_9.make_part(one, home, "filed")
             features.make(one, home)
             # This node must later apply the commands that it misses, which the others have in their checkpoints.
             three.ctl("drain", "--yes")
             three.kill()
             format_8.make_part(one, home, door, "logged")
+            format_9.make_part(one, home, "logged")
             format_8.clear_texts(one)
             format_7.make(one, home)
+            format_9.withdraw(one, home)
             (home / "id").write_text(publish_once(one))
             _connections = begin_handshakes(cluster)
+            format_9.schedule(home, devices_door)
             with format_8.leaving_wills(one, home, door):
                 format_7.leave_wills(one)
             one.ctl("backup", home / "magpie.backup")
             one.ctl("backup", home / "chain", "--incremental", "--per-partition")
             check(payloads(one, format_7.WILLS) == ["prompt"], "the backups took so long that the delayed wills are published")
             check(not payloads(one, format_8.WILLS), "the backups took so long that the will of a key is published")
+            check(not payloads(one, format_9.CERTIFIED), "the backups took so long that the message of a certificate is published")
             for node in (one, two):
                 node.process.terminate()
             for node in (one, two):
@@ -55,7 +63,7 @@ def make(name: str, magpie: Path) -> None:
         check(all(map(features.is_deferred_on_disk, cluster.nodes)), "the deferred erasure is already complete")
         programs.run([magpie, "restore", home / "chain", "--state-only", "--yes", "--data-dir", home / "awaiting"])
         with tarfile.open(archive, "w:xz", preset=9) as tar:
-            for part in (*CONTENT, features.FORMAT_5, features.FORMAT_6, format_7.FILE, format_8.FILE):
+            for part in (*CONTENT, features.FORMAT_5, features.FORMAT_6, format_7.FILE, format_8.FILE, format_9.FILE, format_9.CA, format_9.CRL):
                 # The reserve only occupies disk space.
                 tar.add(home / part, part, filter=lambda entry: None if entry.name.endswith("reserve") else entry)
 

@@ -2,24 +2,27 @@
 
 import contextlib
 import tarfile
+import time
 from pathlib import Path
+from typing import Any, Self
 
 import pytest
 
 import packets
-from kit import programs
+from kit import chats, programs
 from kit.cluster import CALM, Cluster, Node
 from kit.mqtt.blocking import Client
 from report import check, wait_until
 
 SAMPLES = Path(__file__).with_name("samples")
 # The newest come first, because they have the most to check.
-NAMES = sorted((file.name.removesuffix(".tar.xz") for file in SAMPLES.glob("*.tar.xz")), reverse=True)
+NAMES = sorted((file.name.removesuffix(".tar.xz") for file in SAMPLES.glob("*.tar.xz")), key=lambda name: (len(name), name), reverse=True)
 # The default tier has time for four samples: the two newest, the first with a backup, and the first of all.
 DEFAULT_TIER = {*NAMES[:2], "format-4", "0.1.0"}
 # The nodes know each other by these ports. They are below those of the other suites, and of outgoing connections.
 CLUSTER_PORTS = (19881, 19882, 19883)
-FLOOR = 8
+FLOOR = 9
+PARTITIONS = 8
 DECADE_S = 3650 * 86_400
 SETTINGS = {"cluster.delayed": True, "cluster.erasure_record_age": f"{DECADE_S}s"}
 # The samples are old, so a start or a restore begins a clock hold, which would delay their scheduled messages.
@@ -36,12 +39,18 @@ class SampleCluster(Cluster):
     """Three nodes on the data directories in `home`."""
 
     def __init__(self, magpie: Path) -> None:
-        super().__init__(magpie, 3, CALM, SETTINGS | SHORT_HOLD | {"partitions": 8, "cluster.events": True})
+        super().__init__(magpie, 3, CALM, SETTINGS | SHORT_HOLD | {"partitions": PARTITIONS, "cluster.events": True})
         self.with_chats()
         seeds = [f"127.0.0.1:{port}" for port in CLUSTER_PORTS]
         for node, address in zip(self.nodes, seeds, strict=True):
             node.arguments[node.arguments.index("--cluster-listen") + 1] = address
             node.arguments[node.arguments.index("--seeds") + 1] = ",".join(seeds)
+
+    def without_clock_hold(self) -> Self:
+        """Leaves out the setting, which release 0.6.0 refuses. The samples of its formats have no saved time, and so begin no hold."""
+        for node in self.nodes:
+            del node.defaults["MAGPIE_CLUSTER__CLOCK_HOLD"]
+        return self
 
     def wait_ready(self, seconds: float = 120) -> float:
         return wait_until("all nodes are ready", seconds, lambda: all(node.is_ready() for node in self.nodes), every=0.25)
@@ -94,6 +103,11 @@ def awaiting_will(node: Node):
 def publish_once(node: Node) -> str:
     """Publishes with an idempotency key, and returns the message id."""
     return node.api.publish("keyed", "once", key="17")
+
+
+def device(node: Node, user: str, **options: Any) -> Client:
+    """Connects with a token that has an `iat`, which a sample requires from data format 9 on."""
+    return chats.device(node, user, claims={"iat": int(time.time())}, **options)
 
 
 def persistent(node, name, is_session_present):

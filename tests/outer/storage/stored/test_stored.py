@@ -15,7 +15,7 @@ from kit import programs
 from kit.runner.isolation import CLONE_NEWNET, libc
 from report import wait_until
 from storage.inspection import newest_format
-from storage.stored import features, format_7, format_8
+from storage.stored import features, format_7, format_8, format_9
 from storage.stored.sample import (
     ANN,
     CHAT,
@@ -89,6 +89,7 @@ def check_sample(magpie, name, on_exit):
     home = cluster.home
     one, two, three = cluster.nodes
     unpack(name, home)
+    format_9.load_revocation_list(cluster, home)
     is_raised = marked_format(one) < FLOOR
     has_fail_points = b"FAILPOINTS_FILE" in magpie.read_bytes()
     if is_raised and has_fail_points:
