@@ -15,7 +15,8 @@ class Memberships:
         self.topics = {user: [f"paged/{number:040}" for number in range(150 if user == USERS[0] else 8)] for user in USERS}
 
     def start(self) -> None:
-        self.cluster.nodes[0].api.join((user, topic) for user, topics in self.topics.items() for topic in topics)
+        # No history rule keeps these topics.
+        self.cluster.nodes[0].api.join(((user, topic) for user, topics in self.topics.items() for topic in topics), history="none")
 
     def change_and_verify(self) -> None:
         self.cluster.nodes[0].api.leave((user, topics.pop()) for user, topics in self.topics.items())

@@ -16,10 +16,10 @@ from pathlib import Path
 
 from kit import CACHE, ROOT, programs
 
-NAME = "0.7.0"
+NAME = "0.8.0"
 COMMITS = {
-    NAME: "92c806f6ceff56e0d2872d0c70bd57b089344f75",
-    # The suite `memory_ceiling` upgrades from the last release that had no ceiling.
+    NAME: "a716ad5d9129589972b480bb541f6084cb76446a",
+    # The last release without a ceiling of memory. It also serves in the formats below the floor of 0.8.0. Only the long tier needs it.
     "0.6.0": "7e6aa0b51dfa91e1a0097e6f13b163a58171a18a",
 }
 MISSING = f"this shallow clone does not have the release; get it with `git fetch --depth 1 origin {' '.join(COMMITS.values())}`"

@@ -1,4 +1,4 @@
-"""The step from data format 6 to 7, which moves the memberships to files. It begins with the sample of format 6."""
+"""The step from data format 6 to 7, which moves the memberships to files. Release 0.6.0 first adds memberships to the sample of format 6."""
 
 import pytest
 
@@ -13,8 +13,8 @@ pytestmark = [pytest.mark.default, pytest.mark.long, pytest.mark.debug]
 
 
 @pytest.mark.timeout(4800)
-def test_a_node_that_dies_in_the_conversion_loses_no_membership(magpie, baseline):
-    cluster = SampleCluster(baseline or released.binary() or pytest.skip(released.MISSING))
+def test_a_node_that_dies_in_the_conversion_loses_no_membership(magpie):
+    cluster = SampleCluster(released.binary("0.6.0") or pytest.skip(released.MISSING)).without_clock_hold()
     nodes = cluster.nodes
     unpack("format-6", cluster.home)
     with cluster:

@@ -16,9 +16,6 @@ pytestmark = [pytest.mark.default, pytest.mark.debug, pytest.mark.timeout(4800)]
 def sample(magpie, name):
     cluster = SampleCluster(magpie)
     unpack(name, cluster.home)
-    # Release 0.6.0 refuses this setting.
-    for node in cluster.nodes:
-        del node.defaults["MAGPIE_CLUSTER__CLOCK_HOLD"]
     return cluster.configure({"cluster.heartbeat": STEADY["MAGPIE_CLUSTER__HEARTBEAT"]})
 
 
@@ -65,12 +62,13 @@ def test_a_lost_member_is_named_and_can_be_removed(magpie):
         assert "only 2 of its 3 replicas" in one.ctl("replication-factor").stderr
 
 
-@pytest.mark.parametrize("name", [released.NAME, pytest.param("0.6.0", marks=pytest.mark.long)])
-def test_older_nodes_are_named_and_keep_serving(magpie, name):
-    with sample(release(name), "format-7") as cluster:
+@pytest.mark.parametrize(("name", "data_format"), [(released.NAME, FLOOR - 1), pytest.param("0.6.0", 7, marks=pytest.mark.long)])
+def test_older_nodes_are_named_and_keep_serving(magpie, name, data_format):
+    cluster = sample(release(name), f"format-{data_format}")
+    with cluster.without_clock_hold() if name == "0.6.0" else cluster:
         new, *old = cluster.nodes
         restart([new], magpie)
-        assert_waits(new, 7, "An older release runs on", "node2", "node3", "the old binary on this node")
+        assert_waits(new, data_format, "An older release runs on", "node2", "node3", "the old binary on this node", f"all nodes run {released.NAME}")
         assert [alarm["kind"] for alarm in new.api.alarms() if alarm["severity"] == "critical"] == ["node_not_ready"]
         assert new.api.get("/upgrade")["waits_for"][0]["why"].endswith("runs an older release")
         for node in old:
@@ -91,7 +89,8 @@ def test_older_nodes_are_named_and_keep_serving(magpie, name):
 
 @pytest.mark.long
 def test_more_data_than_the_budget_waits_for_the_operator(magpie):
-    with sample(release(), "format-7") as cluster:
+    """Format 7 is the last one without a ceiling of memory."""
+    with sample(release("0.6.0"), "format-7").without_clock_hold() as cluster:
         one, two, three = cluster.nodes
         for number in range(72):
             one.api.publish(f"picture/{number}", "x" * (512 << 10), qos=1, retain=True)

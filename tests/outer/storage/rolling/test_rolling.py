@@ -6,7 +6,7 @@ import pytest
 
 from durable import show, trial
 from kit.cluster import STEADY, Cluster
-from storage.rolling import format_7, format_8, released, stages
+from storage.rolling import format_7, format_8, format_9, released, stages
 from storage.stored.sample import SETTINGS
 
 pytestmark = [pytest.mark.default, pytest.mark.debug, pytest.mark.story]
@@ -89,7 +89,7 @@ class TestStage:
     def test_the_memberships_are_whole(self, rig, stage):
         rig.memberships.change_and_verify()
 
-    @pytest.mark.parametrize("features", [format_7, format_8], ids=["format 7", "format 8"])
+    @pytest.mark.parametrize("features", [format_7, format_8, format_9], ids=["format 7", "format 8", "format 9"])
     def test_the_features_work_across_nodes(self, rig, stage, features):
         """Checks both directions between two releases, or one pair of nodes if all run the same."""
         pairs = list(itertools.pairwise([*rig.cluster.nodes, rig.cluster.nodes[0]]))
