@@ -37,7 +37,7 @@ use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_partitions::replica_task::{Partition, propose, rounds, uncancelled};
 use magpie_partitions::{ClusterSettings, Config, Partitions};
 use magpie_state::partition::{OpenRound, PartitionCommand, PartitionState, PushCursor, PushStep};
-use magpie_state::{ClientId, PartitionId, Position, Publish, Version};
+use magpie_state::{ClientId, PartitionId, Position, Publish};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -387,8 +387,7 @@ impl Leader<'_> {
             let (group, next) = (self.group.clone(), to.clone());
             let count = events.payloads.len() as u64;
             let (mut payloads, mut with_sources) = (events.payloads, Vec::new());
-            if events.sources.iter().any(Option::is_some) 
-            {
+            if events.sources.iter().any(Option::is_some) {
                 let payloads = std::mem::take(&mut payloads);
                 let now_ms = partitions.clock.later_ms();
                 with_sources =

@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use magpie_access::{Change, Changed, Effect, Policy, Rule};
 use magpie_partitions::Error;
-use magpie_state::Version;
 use magpie_state::control::{ControlAnswer, ControlCommand};
 use magpie_task::{Live, OpaqueArc};
 use tokio::sync::watch;

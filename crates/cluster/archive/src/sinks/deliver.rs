@@ -14,7 +14,7 @@ use magpie_state::control::ControlCommand;
 use magpie_state::partition::{
     PartitionCommand, PartitionState, SinkCommand, SinkCursor, SinkOmissions, SinkStep,
 };
-use magpie_state::{PartitionId, Position, SinkChange, Version};
+use magpie_state::{PartitionId, Position, SinkChange};
 use magpie_task::Backoff;
 use tokio::time::Instant;
 

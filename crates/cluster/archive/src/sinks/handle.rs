@@ -9,7 +9,7 @@ use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_partitions::query::RetryPause;
 use magpie_partitions::{Error, Partitions};
 use magpie_sink::{Destination, Origin};
-use magpie_state::control::{ControlCommand, ControlState, Requirement};
+use magpie_state::control::{ControlCommand, ControlState};
 use magpie_state::{
     ClusterId, PartitionId, SINK_BYTES_DEFAULT, SINK_BYTES_MIN, SINK_FILTERS_MAX, Sink, SinkChange,
     SinkDestination, SinkStart,

@@ -14,7 +14,7 @@ use magpie_partitions::replica_task::Partition;
 use magpie_partitions::{Error, proto};
 use magpie_state::{
     MembershipChange, MembershipRequest, PartitionId, Position, Record, TopicMembershipRecord,
-    Version, partition_of, partitions_of,
+    partition_of, partitions_of,
 };
 use magpie_task::Backoff;
 

@@ -23,7 +23,7 @@ use magpie_state::partition::{
     OpenRound, PartitionCommand, PartitionState, PushCursor, PushStep, QUEUED_WITHDRAWALS_MAX,
     QueuedWithdrawal,
 };
-use magpie_state::{ClientId, Erasure, Position, Version};
+use magpie_state::{ClientId, Erasure, Position};
 use tokio::time::Instant;
 
 use super::sent::{Name, SENT_BYTES_MAX, SentEvents};

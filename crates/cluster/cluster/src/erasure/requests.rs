@@ -10,7 +10,7 @@ use magpie_partitions::stream::Done;
 use magpie_rpc::Purpose;
 use magpie_state::{
     ConnectionRecord, ErasedBy, Erasure, LogMessage, NodeId, PartitionId, Position, Record,
-    Version, partition_of,
+    partition_of,
 };
 use tokio::time::{Instant, timeout};
 use tonic::Status;

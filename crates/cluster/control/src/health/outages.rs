@@ -12,7 +12,7 @@ use std::time::Duration;
 use magpie_partitions::{Partitions, group_of};
 use magpie_raft::RaftGroup;
 use magpie_state::control::{ControlCommand, ControlState, Member, OutageMark};
-use magpie_state::{NodeIncarnation, PartitionId, Version};
+use magpie_state::{NodeIncarnation, PartitionId};
 use tokio::time::Instant;
 
 use crate::group::ControlGroup;

@@ -13,7 +13,7 @@ use magpie_partitions::interface::group_ids::CONTROL;
 use magpie_partitions::{Direct, DirectOutcome, Partitions, ShareTarget, TopicRoutes};
 use magpie_router::{Affinity, FilterMap, ShareRoute};
 use magpie_state::control::ControlState;
-use magpie_state::{NodeId, NodeIncarnation, RuleSet, Version};
+use magpie_state::{NodeId, NodeIncarnation, RuleSet};
 use smallvec::SmallVec;
 
 use crate::direct::link::{Links, Targets};

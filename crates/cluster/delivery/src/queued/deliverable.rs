@@ -13,7 +13,7 @@ use magpie_partitions::index::{PartitionIndex, Waiting};
 use magpie_partitions::replica_task::Partition;
 use magpie_state::partition::StoredSession;
 use magpie_state::{
-    ClientId, LogMessage, LossRecord, PartitionId, Position, Record, StoredSubscription, Version,
+    ClientId, LogMessage, LossRecord, PartitionId, Position, Record, StoredSubscription,
 };
 use tokio::time::timeout;
 

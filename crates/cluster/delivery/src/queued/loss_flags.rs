@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use magpie_partitions::replica_task::{outbox_drained, outbox_drained_to, propose};
 use magpie_state::partition::PartitionCommand;
-use magpie_state::{LostTopic, PartitionId, Position, Version};
+use magpie_state::{LostTopic, PartitionId, Position};
 use tokio::time::timeout;
 
 use super::eviction::{Eviction, steps_to_tell};

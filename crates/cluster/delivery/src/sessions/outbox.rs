@@ -23,7 +23,7 @@ use magpie_partitions::replica_task::{Partition, propose, uncancelled};
 use magpie_partitions::stream::{Appended, propose_append};
 use magpie_partitions::{proto, query};
 use magpie_state::partition::{AppendAnswer, OutboxBatch, PartitionAnswer, PartitionCommand};
-use magpie_state::{Epoch, NodeId, NodeIncarnation, PartitionId, Publish, Record, Version};
+use magpie_state::{Epoch, NodeId, NodeIncarnation, PartitionId, Publish, Record};
 use magpie_task::Backoff;
 use tokio::task::JoinSet;
 
@@ -189,9 +189,9 @@ impl Outbox {
             ..
         } = &self.parts.sessions;
         // Without a lease, this node may not know the mark.
-        while !health.lease.is_valid(std::time::Instant::now())
-            && control.catch_up().await.is_err()
-        {}
+        while !health.lease.is_valid(std::time::Instant::now()) && control.catch_up().await.is_err()
+        {
+        }
         partitions.outages().until_drained(self.target).await
     }
 

@@ -122,9 +122,7 @@ async fn call(channel: PeerChannel, waiting: Vec<Waiting>) {
         let mut client =
             PartitionsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let mut results = client
-            .batch(proto::BatchRequest {
-                queries,
-            })
+            .batch(proto::BatchRequest { queries })
             .await?
             .into_inner();
         while let Some(mut first) = results.message().await? {

@@ -7,7 +7,6 @@ use axum::http::StatusCode;
 use axum::{Extension, Json};
 use magpie_access::Scope::{Admin, Read};
 use magpie_access::{Change, Changed, RULES_MAX, Rule, RuleId};
-use magpie_state::Version;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

@@ -10,7 +10,6 @@ use magpie_access::Scope::{Admin, Backend};
 use magpie_access::{Change, Revocation};
 use magpie_cluster::Cluster;
 use magpie_codec::Text;
-use magpie_state::Version;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};

@@ -4,10 +4,9 @@
 
 use magpie_access::KeyHash;
 use magpie_auth::{Refusal, Request};
-use magpie_cluster::Cluster;
 use magpie_codec::{ProtocolVersion, ReasonCode};
 use magpie_session::Credentials;
-use magpie_state::{CertificateChain, Version};
+use magpie_state::CertificateChain;
 use magpie_transport::Peer;
 
 use crate::auth::access::Access;

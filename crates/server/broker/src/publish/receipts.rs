@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use magpie_cluster::Cluster;
 use magpie_codec::{QoS, RECEIPT_PROPERTY, Text};
-use magpie_state::Version;
 
 use super::Outgoing;
 use super::refusal::{Cause, Refusal};

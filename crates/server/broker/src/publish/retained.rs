@@ -5,7 +5,7 @@
 
 use magpie_cluster::{Cluster, RetainedSlot, RetainedWrite};
 use magpie_codec::TopicName;
-use magpie_state::{EncodedRecords, Extensions, PartitionId, PublishHead, Reach, Version};
+use magpie_state::{EncodedRecords, Extensions, PartitionId, PublishHead, Reach};
 
 use super::{Outgoing, Publisher, Submitting};
 
@@ -45,7 +45,7 @@ impl Publisher {
             client: self.client.clone(),
             partition,
             topic: outgoing.message.topic.clone(),
-            stamp,
+            stamp: Some(stamp),
             record,
         });
     }

@@ -16,7 +16,7 @@ use magpie_session::Session;
 use magpie_state::partition::StoredSession;
 use magpie_state::{
     Basis, ClientId, Cursor, Epoch, LossRecord, PartitionId, Position, Record, ShareSession,
-    StoredSubscription, Version,
+    StoredSubscription,
 };
 
 use crate::auth::access::Access;

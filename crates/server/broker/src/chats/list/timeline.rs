@@ -12,7 +12,7 @@ use magpie_cluster::{
     HISTORY_SELECTIONS_MAX, HistoryPage, HistorySelection, HistoryWindow, MessageKinds,
 };
 use magpie_codec::{Text, TopicFilter, TopicName};
-use magpie_state::{PartitionId, Position, TopicMembership, Version};
+use magpie_state::{PartitionId, Position, TopicMembership};
 use serde::{Deserialize, Serialize};
 
 use self::merge::{Cursor, Pick, Source, merge};
@@ -22,7 +22,7 @@ use crate::chats::Chats;
 use crate::chats::auth::without_cleared;
 use crate::delivery::history::request::json_bytes;
 use crate::delivery::history::{
-    Code, Failure, LIMIT_DEFAULT, LIMIT_MAX, PageMessage, count_request, unavailable,
+    Failure, LIMIT_DEFAULT, LIMIT_MAX, PageMessage, count_request, unavailable,
 };
 
 /// A page ends with the message that reaches this size. Every partition's reply can hold it.
