@@ -6,6 +6,7 @@ mod faults;
 mod generate;
 mod growth;
 mod healing;
+mod switches;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use faults::{Effect, Fault, Filter, Side, Slowness, Sources};
 pub(crate) use growth::Growth;
 pub(crate) use healing::{Event, Mishap, Stage, Victims};
+pub(crate) use switches::Switches;
 
 /// Open to all devices, unless a rule or a token denies them.
 pub(crate) const OPEN_CHATS: [&str; 2] = ["chat/a", "chat/b"];
@@ -101,11 +103,14 @@ pub(crate) struct Plan {
     pub(crate) padding: usize,
     /// Whether devices have users and tokens, and the cluster has ACL rules.
     pub(crate) has_access: bool,
-    /// Whether `$from/` and `$history/` are reserved.
+    /// Whether the steps use history.
     pub(crate) has_history: bool,
     /// Whether the history rule enables edits. It is then never removed.
     #[serde(default)]
     pub(crate) has_edits: bool,
+    /// Whether its flag turns chats on, in place of `cluster.chats`. It needs [edits](Self::has_edits).
+    #[serde(default)]
+    pub(crate) flags_chats: bool,
     /// Whether it announces erasures.
     #[serde(default)]
     pub(crate) announces_erasures: bool,
@@ -127,6 +132,12 @@ pub(crate) struct Plan {
     /// Whether sensors publish at QoS 0 beside the steps, to a rule and a sink with `qos0`.
     #[serde(default)]
     pub(crate) has_sensors: bool,
+    /// The rounds of switches that are checked before the devices connect.
+    #[serde(default)]
+    pub(crate) switches: Vec<Switches>,
+    /// Whether a client then subscribes to retained values that keep changing.
+    #[serde(default)]
+    pub(crate) checks_last_state: bool,
     /// The history rule at the start.
     pub(crate) rule: Option<Rule>,
     pub(crate) sink: Option<Sink>,
@@ -273,7 +284,7 @@ impl Plan {
     }
 
     pub(crate) fn has_chats(&self) -> bool {
-        self.settings.contains_key("cluster.chats")
+        self.flags_chats || self.settings.contains_key("cluster.chats")
     }
 
     /// Whether the nodes have a listener with client certificates.

@@ -18,8 +18,8 @@ use crate::workload::api::Request;
 use crate::workload::backups;
 use crate::workload::device::Device;
 use crate::workload::{
-    backend, cached_device, changes, deletions, faults, healing, import, moderator, other_broker,
-    receiver, rollback, sensors, settings, teardown,
+    backend, cached_device, changes, deletions, faults, healing, import, last_state, moderator,
+    other_broker, receiver, rollback, sensors, settings, switches, teardown,
 };
 use crate::world::World;
 
@@ -90,6 +90,10 @@ async fn set_up(world: &Rc<World>) -> Result<Vec<Device>, Violation> {
         world.within("the import", import::begin(world)).await??;
     }
     world.all_ready().await?;
+    Box::pin(switches::observe(world)).await?;
+    if world.plan.checks_last_state {
+        Box::pin(last_state::observe(world)).await?;
+    }
     world.within("the set-up", changes::set_up(world)).await?;
     let auditor = world.plan.auditor();
     let devices: Vec<_> = (0..=auditor).map(|it| Device::start(world, it)).collect();

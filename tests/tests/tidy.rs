@@ -19,5 +19,6 @@ mod tidy {
     mod public_sign_up;
     mod skipped_tests;
     mod source;
+    mod switches;
     mod tree;
 }

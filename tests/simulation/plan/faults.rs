@@ -107,6 +107,8 @@ pub(crate) enum Fault {
     /// Compares timelines with the pages of their topics, broadcasts a post, and closes a channel while a node is killed for the
     /// duration. It needs [chats](super::Plan::has_chats), and occurs only once in a plan.
     Channels,
+    /// An operator reads from a partitioned node what the others have changed. It needs three nodes.
+    StaleReads,
     /// A client answers or clears the retained messages of a client on another node.
     RetainedAnswers,
     /// Erases a stored, retained QoS 0 message, and two members of which only one has written.

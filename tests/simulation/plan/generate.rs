@@ -7,6 +7,7 @@ mod healing;
 mod memberships;
 mod outcasts;
 mod shape;
+mod switches;
 
 use std::collections::BTreeMap;
 
@@ -198,6 +199,8 @@ impl Plan {
         it.maybe_add_sensors();
         it.maybe_add_logouts();
         it.maybe_let_time_pass();
+        it.maybe_end_with_stale_reads();
+        it.draw_switches();
         it.maybe_fill_memory_instead();
         it.plan
     }
@@ -285,6 +288,9 @@ impl Generator {
             has_backup_parts: rng.bool(),
             is_imported: false,
             has_sensors: false,
+            flags_chats: false,
+            switches: Vec::new(),
+            checks_last_state: false,
             growth: None,
             rule: (has_history && (has_edits || rng.u8(..5) > 0)).then(|| pick(&mut rng, &RULES)),
             sink: pick(
@@ -385,7 +391,8 @@ impl Generator {
     /// Adds the first memberships and subscriptions.
     fn begin(&mut self) {
         // Only a chat with two members has unread messages and push events.
-        for user in (0..USERS).filter(|_| self.plan.settings.contains_key("cluster.chats")) {
+        let has_chats = self.plan.has_chats();
+        for user in (0..USERS).filter(|_| has_chats) {
             self.plan.steps.push((
                 0,
                 Step::Change(Change::Join {

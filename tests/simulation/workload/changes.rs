@@ -8,13 +8,10 @@ use serde_json::{Value, json};
 
 use super::api::{Request, in_path};
 use super::{backend, configuration, logouts, other_broker, receiver, token};
-use crate::plan::{CHATS, Change, EDIT_WITHIN_S, GROUPS, Plan, Right, Rule, USERS};
-use crate::record::{MemberList, Source, Span, Timeline, Withheld, outside, withheld};
+use crate::plan::{CHAT, CHATS, Change, EDIT_WITHIN_S, GROUPS, Plan, Right, Rule, USERS};
+use crate::record::{At, MemberList, Source, Span, Timeline, Withheld, outside, withheld};
 use crate::story::{count, kind, tell};
 use crate::world::{CLIENTS, World};
-
-/// The filter of a history rule that never changes, and so keeps `$from/` and `$history/` reserved.
-pub(super) const UNUSED: &str = "unused";
 
 /// The ids of the ACL rules that deny something.
 pub(crate) type Denials = BTreeMap<Source, u64>;
@@ -36,9 +33,6 @@ pub(crate) async fn set_up(world: &World) {
             .await;
     }
     if plan.has_history {
-        rule_request(UNUSED, Some(Rule::Ample), None)
-            .insist(world)
-            .await;
         set_rule(world, plan.rule).await;
     }
     if plan.sink.is_some() {
@@ -90,22 +84,12 @@ pub(crate) async fn make(world: Rc<World>, change: Change) {
             user,
             group,
             qos,
-            lacks,
+            mut lacks,
         } => {
-            let history = match () {
-                () if lacks.contains(&Right::History) => "none",
-                () if lacks.contains(&Right::EarlierHistory) => "joined",
-                () => "all",
-            };
-            let body = json!({"qos": qos, "history": history, "publish": !lacks.contains(&Right::Publish), "receipts": world.plan.has_caches && qos == 1});
-            let request = membership("PUT", user, group).with(body);
-            change_access(
-                &world,
-                Source::Membership(user, group),
-                withheld(GROUPS[group].0, &lacks),
-                request,
-            )
-            .await;
+            if !join(&world, user, group, qos, &lacks).await {
+                lacks.push(Right::History);
+                join(&world, user, group, qos, &lacks).await;
+            }
             return list_members(&world, group).await;
         }
         Change::Leave { user, group } => {
@@ -127,6 +111,44 @@ pub(crate) async fn make(world: Rc<World>, change: Change) {
     }
     span.end();
     world.record.borrow_mut().revocations.push(span);
+}
+
+/// Returns false if the membership is refused, because it is of a chat without a history rule.
+async fn join(world: &World, user: usize, group: usize, qos: u8, lacks: &[Right]) -> bool {
+    let history = if lacks.contains(&Right::History) {
+        "none"
+    } else if lacks.contains(&Right::EarlierHistory) {
+        "joined"
+    } else {
+        "all"
+    };
+    let body = json!({
+        "qos": qos,
+        "history": history,
+        "publish": !lacks.contains(&Right::Publish),
+        "receipts": world.plan.has_caches && qos == 1,
+    });
+    let (source, sent) = (Source::Membership(user, group), At::now());
+    let withheld = withheld(GROUPS[group].0, lacks);
+    world
+        .record
+        .borrow_mut()
+        .source(source.clone())
+        .begin(withheld);
+    let request = membership("PUT", user, group).with(body);
+    let answer = request.accepting(&[409]).insist(world).await;
+    let mut record = world.record.borrow_mut();
+    if answer["error"].is_null() {
+        record.source(source).end();
+        return true;
+    }
+    let lacked_rule = record.rule.possible_until(At::now(), Option::is_none) >= Some(sent);
+    let is_chat = world.plan.has_chats() && GROUPS[group].1 == CHAT;
+    if !is_chat || !lacked_rule || history == "none" {
+        record.violate("a valid request is accepted", answer);
+    }
+    count("a chat without history is refused");
+    false
 }
 
 pub(super) fn acl_rule(effect: &str, action: &str, pattern: &str, who: &str) -> Value {
@@ -185,7 +207,11 @@ pub(super) fn rule_request(
     features_of: Option<&Plan>,
 ) -> Request {
     let path = format!("history-rules/{}", in_path(filter));
+    let has_flag = features_of.is_some_and(|it| it.flags_chats);
     let (for_s, bytes_max) = match rule {
+        None if has_flag => {
+            return Request::new("DELETE", path + "?confirm=true").accepting(&[404]);
+        }
         None => return Request::new("DELETE", path).accepting(&[404]),
         Some(Rule::Ample) => (86_400, 1 << 24),
         Some(Rule::ShortPeriod) => (Rule::SHORT_PERIOD_S, 1 << 24),
@@ -195,7 +221,18 @@ pub(super) fn rule_request(
         .filter(|it| it.has_edits)
         .map_or(0, |_| EDIT_WITHIN_S);
     let announces = features_of.is_some_and(|it| it.announces_erasures);
-    Request::new("PUT", path).with(json!({"for_s": for_s, "bytes_max": bytes_max, "edit_within_s": edit_within_s, "announce_erasures": announces}))
+    let mut options = json!({
+        "for_s": for_s,
+        "bytes_max": bytes_max,
+        "edit_within_s": edit_within_s,
+        "announce_erasures": announces,
+    });
+    if has_flag {
+        // The devices also publish at QoS 0, and retain messages.
+        options["only_stored"] = false.into();
+        options["chats"] = true.into();
+    }
+    Request::new("PUT", path).with(options)
 }
 
 async fn set_rule(world: &World, rule: Option<Rule>) {

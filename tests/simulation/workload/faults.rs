@@ -62,6 +62,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::Fleet
         | Fault::Logouts
         | Fault::RetainedAnswers
+        | Fault::StaleReads
         | Fault::Greed
         | Fault::Ceiling
         | Fault::ObservedRebalance
@@ -204,6 +205,7 @@ pub(super) async fn apply(
         }
         Fault::Costs => Box::pin(costs::observe(world, time)).await?,
         Fault::RetainedAnswers => Box::pin(retained_answers::observe(world)).await?,
+        Fault::StaleReads => Box::pin(super::stale_reads::observe(world)).await?,
         Fault::Hoard => Box::pin(hoarder::observe(world)).await?,
         Fault::Slow(it) => slowness::inject(world, it, time).await,
         Fault::ObservedSlow(it) => Box::pin(slowness::observe(world, it, time)).await?,

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::api::Request;
 use super::changes::acl_rule;
 use super::operator;
-use super::slowness::canary::{Canary, SUPERUSER, join, leave, topic};
+use super::slowness::canary::{Canary, SUPERUSER, join_without_history, leave, topic};
 use super::slowness::violates;
 use crate::certificates::Ca;
 use crate::record::Violation;
@@ -102,7 +102,7 @@ async fn ban_key(world: &World, ca: &Ca) -> anyhow::Result<()> {
         delay_interval_s: 0,
         properties: None,
     };
-    join(&owner.name, &chat).insist(world).await;
+    join_without_history(&owner.name, &chat).insist(world).await;
     let mut reader = Canary::connect(world.any_node(), "reader", SUPERUSER).await?;
     reader.subscribe(&chat).await?;
     let (stolen, _) = thief.connect(world.any_node(), Some(will("thief"))).await?;

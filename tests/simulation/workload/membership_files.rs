@@ -30,7 +30,7 @@ pub(super) async fn observe(world: &World, point: &str) -> Result<(), Violation>
     let join = async {
         for path in [&of_user, &of_topic] {
             Request::new("PUT", path)
-                .with(json!({}))
+                .with(json!({"history": "none"}))
                 .insist(world)
                 .await;
         }

@@ -3,7 +3,7 @@
 
 mod chats;
 mod clearing;
-mod history;
+pub(super) mod history;
 mod lists;
 mod wills;
 

@@ -1,17 +1,14 @@
 //! Deletes all that a run has created.
 
 use super::api::{Request, in_path};
-use super::changes::{UNUSED, membership, rule_request};
+use super::changes::{membership, rule_request};
 use super::{import, sensors};
 use crate::plan::{CHATS, GROUPS, USERS};
 use crate::world::World;
 
 /// The devices must have left.
 pub(crate) async fn delete_all(world: &World) {
-    let mut requests = vec![
-        rule_request(CHATS, None, None),
-        rule_request(UNUSED, None, None),
-    ];
+    let mut requests = vec![rule_request(CHATS, None, Some(&world.plan))];
     let delete = |path| Request::new("DELETE", path).accepting(&[404]);
     requests.push(delete("sinks/archive".into()));
     for (user, group) in (0..USERS).flat_map(|user| (0..GROUPS.len()).map(move |it| (user, it))) {

@@ -407,7 +407,7 @@ impl Generator {
     }
 
     /// An outcast comes late and alone, so it disturbs no step at the start.
-    fn is_disturbed(&self) -> bool {
+    pub(super) fn is_disturbed(&self) -> bool {
         let disturbs = |step: &Step| matches!(step, Step::Fault(fault, _) if !matches!(fault, Fault::FailReceiver | Fault::Outcast { .. }));
         self.plan.steps.iter().any(|it| disturbs(&it.1))
     }

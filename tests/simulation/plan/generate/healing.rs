@@ -23,6 +23,7 @@ impl Generator {
         }
         self.maybe_change_settings();
         self.maybe_add_sensors();
+        self.draw_switches();
         let mut steps = self.plan.steps.iter();
         let restores = steps.any(|it| matches!(it.1, Step::Fault(Fault::Restore { .. }, _)));
         self.plan.empty_within_s = (!restores && self.one_in(6)).then_some(120);

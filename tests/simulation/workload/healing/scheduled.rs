@@ -35,7 +35,7 @@ impl Scheduled {
             member: name_in(world, lost, "planner"),
             reader: name_in(world, healthy, "awaiter"),
         };
-        let joining = canary::join(&this.member, &this.topic);
+        let joining = canary::join_without_history(&this.member, &this.topic);
         joining.ask(node).await.context("the join has failed")?;
         let mut reader = connect(node, &this.reader, true).await?;
         reader.subscribe(&this.topic).await?;

@@ -10,7 +10,7 @@ use super::deny;
 use crate::plan::Rule;
 use crate::workload::api::{Request, in_path};
 use crate::workload::changes::rule_request;
-use crate::workload::slowness::canary::{Canary, join, leave, topic};
+use crate::workload::slowness::canary::{Canary, join, join_without_history, leave, topic};
 use crate::world::World;
 
 /// The promise: a rule applies on all nodes by then.
@@ -18,7 +18,8 @@ pub(super) const RULE_HOLDS_AFTER: Duration = Duration::from_secs(1);
 
 pub(super) async fn switch_receipts(world: &World) -> anyhow::Result<()> {
     let chat = topic("receipts");
-    let switch = |user, is_on: bool| join(user, &chat).with(json!({"receipts": is_on}));
+    let switch =
+        |user, is_on: bool| join(user, &chat).with(json!({"receipts": is_on, "history": "none"}));
     switch("reader", false).insist(world).await;
     switch("watcher", true).insist(world).await;
     let earlier = publish(world, &chat).await;
@@ -61,11 +62,14 @@ pub(super) async fn deny_notices(world: &World) -> anyhow::Result<()> {
         let id = publish(world, chat).await;
         let mute = json!({"muted_until_ms": 1});
         for (request, event) in [
-            (join(user, chat), "joined"),
+            (join_without_history(user, chat), "joined"),
             (mark(user, chat, &id), "read"),
             (marker(user, chat).with(mute), "muted"),
             (marker(user, chat).with(json!({"private": "x"})), "updated"),
-            (join(user, chat).with(json!({"data": "x"})), "updated"),
+            (
+                join(user, chat).with(json!({"if": "present", "data": "x"})),
+                "updated",
+            ),
             (leave(user, chat), "left"),
         ] {
             request.insist(world).await;

@@ -160,14 +160,14 @@ async fn connect(node: usize) -> anyhow::Result<Canary> {
 }
 
 /// A node answers a request only after it has applied all earlier changes.
-async fn await_every_node(world: &World) {
+pub(crate) async fn await_every_node(world: &World) {
     for node in world.nodes() {
         Request::new("GET", "acl").text(node.index).await;
     }
     sleep(LAG).await;
 }
 
-fn with(user_properties: &[(&str, &str)]) -> impl FnOnce(&mut Publish) + use<> {
+pub(crate) fn with(user_properties: &[(&str, &str)]) -> impl FnOnce(&mut Publish) + use<> {
     let text = |it: &str| Text::try_from(it).expect("valid text");
     let properties = MessageProperties {
         user_properties: Vec::from_iter(user_properties.iter().map(|it| (text(it.0), text(it.1)))),
@@ -177,7 +177,7 @@ fn with(user_properties: &[(&str, &str)]) -> impl FnOnce(&mut Publish) + use<> {
 }
 
 /// The id of a message that was accepted.
-fn id_of(ack: &Ack) -> anyhow::Result<String> {
+pub(crate) fn id_of(ack: &Ack) -> anyhow::Result<String> {
     ensure!(!ack.reason.is_error(), "a message is refused: {ack:?}");
     let id = ack
         .properties

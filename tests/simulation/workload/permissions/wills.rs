@@ -14,7 +14,7 @@ use super::deny;
 use crate::plan::Profile;
 use crate::workload::api::Request;
 use crate::workload::logouts;
-use crate::workload::slowness::canary::{Canary, SUPERUSER, join, leave, topic};
+use crate::workload::slowness::canary::{Canary, SUPERUSER, join_without_history, leave, topic};
 use crate::world::World;
 
 /// Much longer than `cluster.down_after`.
@@ -69,7 +69,9 @@ pub(super) async fn revoke(world: &World, downtime: Duration) -> anyhow::Result<
     listener.subscribe(&topic("wills/#")).await?;
     // A retained will is a post only while another member may publish, so all join first.
     for (case, _) in CASES.into_iter().filter(|it| it.0.is_member()) {
-        join(&case.user(), &case.topic()).insist(world).await;
+        join_without_history(&case.user(), &case.topic())
+            .insist(world)
+            .await;
     }
     let revoked = try_join_all(CASES.map(|it| it.0.connect_and_revoke(world, dying))).await?;
     world.machines[dying].kill();
@@ -158,7 +160,11 @@ impl Case {
             Self::Denied => return Some(deny(world, &user, "publish", &topic).await),
             Self::LoggedOut | Self::LoggedOutWithStatus => (logouts::revoke(&user), None),
             Self::Removed => (leave(&user, &topic), None),
-            Self::ReadOnly => (join(&user, &topic).with(json!({"publish": false})), None),
+            Self::ReadOnly => (
+                join_without_history(&user, &topic)
+                    .with(json!({"if": "present", "publish": false})),
+                None,
+            ),
             Self::Banned
             | Self::BannedRetaining
             | Self::BannedGuest

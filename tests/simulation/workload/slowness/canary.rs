@@ -2,6 +2,7 @@
 //! trace in the record.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU16;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
@@ -43,6 +44,11 @@ pub(crate) fn join(user: &str, topic: &str) -> Request {
     membership("PUT", user, topic).with(json!({"qos": 1, "publish": true}))
 }
 
+/// For a topic without a history rule, which [`join`] needs while chats are on.
+pub(crate) fn join_without_history(user: &str, topic: &str) -> Request {
+    join(user, topic).with(json!({"qos": 1, "publish": true, "history": "none"}))
+}
+
 pub(crate) fn leave(user: &str, topic: &str) -> Request {
     membership("DELETE", user, topic)
 }
@@ -59,8 +65,21 @@ pub(crate) async fn retained_values(
     node: usize,
     filter: &str,
 ) -> anyhow::Result<BTreeMap<String, String>> {
-    let mut reader = Canary::connect(node, "latecomer", SUPERUSER).await?;
-    let mut subscribe = reader.subscription(filter, QoS::AtLeastOnce);
+    retained_values_at(node, filter, QoS::AtLeastOnce).await
+}
+
+pub(crate) async fn retained_values_at(
+    node: usize,
+    filter: &str,
+    qos: QoS,
+) -> anyhow::Result<BTreeMap<String, String>> {
+    let claims = json!({"sub": SUPERUSER, "root": true});
+    // With a small window, values are replaced while they are being read.
+    let mut reader = Canary::open(node, "latecomer", claims, |connect| {
+        connect.properties.get_or_insert_default().receive_maximum = NonZeroU16::new(2);
+    })
+    .await?;
+    let mut subscribe = reader.subscription(filter, qos);
     let notice = CAUGHT_UP.try_into().expect("a filter");
     subscribe
         .filters
@@ -190,6 +209,18 @@ impl Canary {
         self.expect_grant().await
     }
 
+    /// Subscribes at QoS 1, and returns the reason code, which may be a refusal.
+    pub(crate) async fn try_subscribe(&mut self, filter: &str) -> anyhow::Result<ReasonCode> {
+        self.send_subscribe(filter, QoS::AtLeastOnce).await?;
+        loop {
+            match self.receive(Instant::now() + ANSWER_WITHIN).await? {
+                Some(Packet::SubAck(ack)) => return Ok(ack.reasons[0]),
+                Some(Packet::Publish(_)) => {}
+                other => bail!("{} received {other:?}", self.name),
+            }
+        }
+    }
+
     pub(crate) async fn send_subscribe(&mut self, filter: &str, qos: QoS) -> anyhow::Result<()> {
         let subscribe = self.subscription(filter, qos);
         self.send(Packet::Subscribe(subscribe)).await
@@ -275,7 +306,7 @@ impl Canary {
         sent.with_context(|| self.name.clone())
     }
 
-    fn message(&mut self, topic: &str, payload: &str, qos: QoS) -> Publish {
+    pub(crate) fn message(&mut self, topic: &str, payload: &str, qos: QoS) -> Publish {
         Publish {
             dup: false,
             qos,

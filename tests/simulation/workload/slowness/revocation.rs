@@ -62,7 +62,9 @@ impl Target {
     ) -> anyhow::Result<Self> {
         let user = format!("{revocation:?}").to_lowercase();
         let topic = canary::topic(&user);
-        let joined = canary::join(&user, &topic).ask(healthy).await;
+        let joined = canary::join_without_history(&user, &topic)
+            .ask(healthy)
+            .await;
         joined.context("a join failed")?;
         let mut member = Canary::connect(sick, &user, &user).await?;
         let mut greet = async |node| {

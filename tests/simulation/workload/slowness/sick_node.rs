@@ -142,7 +142,12 @@ pub(crate) async fn use_node(world: &World, node: usize, round: usize) -> anyhow
     let mut guest = promptly(world, "CONNECT", Canary::connect(node, &user, &user)).await?;
     let mut host = promptly(world, "CONNECT", Canary::connect(node, "host", SUPERUSER)).await?;
     promptly(world, "SUBSCRIBE", host.subscribe(&format!("{topic}/#"))).await?;
-    promptly(world, "a join", call(canary::join(&user, &topic))).await?;
+    promptly(
+        world,
+        "a join",
+        call(canary::join_without_history(&user, &topic)),
+    )
+    .await?;
     // It does not fit into one packet.
     let payload = "hello".repeat(320);
     promptly(world, "PUBLISH", host.publish(&topic, &payload)).await?;
