@@ -200,6 +200,7 @@ pub(crate) fn print_contents(contents: &Contents) {
         ("ACL rules", contents.acl_rules),
         ("bans", contents.bans),
         ("sessions", contents.sessions),
+        ("memberships", contents.memberships),
         ("stored messages", contents.messages),
         ("retained messages", contents.retained_messages),
         ("history rules", contents.history_rules),

@@ -66,7 +66,7 @@ impl Backups {
         } else {
             json!(manifest.indexes())
         };
-        self.base = json!({ "name": name.to_string(), "cluster_id": header.cluster.to_string(), "indexes": manifest.indexes(), "full_indexes": full });
+        self.base = json!({ "name": name.to_string(), "cluster_id": header.cluster.to_string(), "id": header.id, "indexes": manifest.indexes(), "full_indexes": full });
         self.parts
             .extend(header.parts().map(|it| name.part(it)).zip(parts));
         self.files.insert(name, file);

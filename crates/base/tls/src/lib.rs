@@ -28,7 +28,7 @@ pub use magpie_clock::Clock;
 pub use names::{CertificateDetails, CertificateNames, has_short_rsa_key, is_ca, names};
 pub use pem::{PemError, clean_pem};
 pub use provider::{USABLE_KEYS, provider};
-pub use revocation::{ClientCas, Distrust};
+pub use revocation::{ClientCas, Distrust, Unverified};
 pub use validity::Validity;
 
 /// Starts a client configuration with TLS 1.2 and 1.3, which checks certificates against `clock`.

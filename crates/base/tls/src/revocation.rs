@@ -19,7 +19,7 @@ use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, UnixTime};
 use sha2::{Digest as _, Sha256};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
-use x509_parser::prelude::{FromDer as _, ParsedExtension, X509Certificate};
+use x509_parser::prelude::{FromDer as _, ParsedExtension, X509Certificate, X509Version};
 
 use crate::files::{Error, certificates, trust_anchors};
 use crate::issuers::{Ca, Chain, Issuer, Link, Serial, first_u32};
@@ -52,6 +52,17 @@ struct Trusted {
     expires_s: u64,
     key_id: Option<Box<[u8]>>,
     is_root: bool,
+    /// Otherwise it verifies only itself.
+    may_sign: bool,
+}
+
+/// Why a client's certificate has no valid path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unverified {
+    /// A trusted certificate has signed it, but that is not a CA.
+    SignerIsNoCa,
+    /// It is invalid or revoked.
+    Other,
 }
 
 /// Why a client whose chain was once verified may not stay.
@@ -128,20 +139,30 @@ impl ClientCas {
     }
 
     /// Finds a valid path from a client's certificate to a trusted CA, on which nothing is revoked.
-    #[must_use]
+    ///
+    /// # Errors
+    /// There is no such path.
     pub fn verify(
         &self,
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Option<Chain> {
-        let found = std::cell::Cell::new(None);
+    ) -> Result<Chain, Unverified> {
+        let found = std::cell::Cell::new(Err(Unverified::Other));
         let accept = |path: &VerifiedPath<'_>| {
+            // The library takes every anchor for a CA.
+            let mut anchors = self.roots.roots.iter().zip(&self.trusted);
+            if !anchors.any(|(anchor, it)| {
+                anchor == path.anchor() && (it.may_sign || it.der == *certificate)
+            }) {
+                found.set(Err(Unverified::SignerIsNoCa));
+                return Err(webpki::Error::EndEntityUsedAsCa);
+            }
             let chain = self.chain_of(path).filter(|it| !self.is_revoked(it));
-            found.set(Some(chain.ok_or(webpki::Error::CertRevoked)?));
+            found.set(Ok(chain.ok_or(webpki::Error::CertRevoked)?));
             Ok(())
         };
-        let certificate = EndEntityCert::try_from(certificate).ok()?;
+        let certificate = EndEntityCert::try_from(certificate).map_err(|_| Unverified::Other)?;
         let verified = certificate.verify_for_usage(
             self.algorithms,
             &self.roots.roots,
@@ -151,7 +172,9 @@ impl ClientCas {
             None,
             Some(&accept),
         );
-        found.take().filter(|_| verified.is_ok())
+        found
+            .into_inner()
+            .and_then(|chain| verified.map(|_| chain).map_err(|_| Unverified::Other))
     }
 
     /// Whether a list revokes a certificate of the chain, which other CAs may have verified.
@@ -204,6 +227,23 @@ impl ClientCas {
         let mut hash = Sha256::new();
         facts.iter().for_each(|it| hash.update(it));
         first_u32(&hash.finalize()).max(1)
+    }
+
+    /// Names the trusted certificates that are not CAs, if there are any.
+    #[must_use]
+    pub fn warning_of_pinned(&self) -> Option<String> {
+        let pinned = self.trusted.iter().filter(|it| !it.may_sign);
+        let subjects = pinned
+            .clone()
+            .filter_map(|it| X509Certificate::from_der(&it.der).ok());
+        let subjects = Vec::from_iter(subjects.take(3).map(|it| it.1.subject().to_string()));
+        (!subjects.is_empty()).then(|| {
+            format!(
+                "{} of its certificates may not sign others, such as {subjects:?}, so each admits only a client that presents it. \
+                 If one is meant as a CA, issue it again with the same key and name, CA:TRUE and keyCertSign",
+                pinned.count()
+            )
+        })
     }
 
     /// Problems of the lists that do not prevent their use.
@@ -326,6 +366,8 @@ impl ClientCas {
         let all = self.trusted.iter().chain(&self.revoked).map(|it| &it.ca);
         let mut issuers = all.filter(|ca| *ca.name == *it.issuer().as_raw());
         match issuers.find(|ca| signed.as_ref().is_none_or(|it| it.is_by(ca))) {
+            // A device of this root may have the root's serial number.
+            Some(issuer) if *issuer == trusted.ca => false,
             Some(issuer) => self.has_lost_trust(issuer) || self.has_revoked(issuer, &serial),
             // The key of its issuer is unknown, so only the name can tell.
             None => {
@@ -374,9 +416,27 @@ impl Trusted {
             expires_s: expiry_s(&parsed),
             key_id,
             is_root: parsed.subject() == parsed.issuer(),
+            may_sign: may_sign(&parsed),
             der: der.clone(),
         })
     }
+}
+
+/// Whether OpenSSL accepts a trusted certificate as a CA. Old roots lack the basic constraints.
+fn may_sign(certificate: &X509Certificate<'_>) -> bool {
+    let (mut is_ca, mut has_usage, mut has_netscape_type) = (None, None, false);
+    for extension in certificate.iter_extensions() {
+        match extension.parsed_extension() {
+            ParsedExtension::BasicConstraints(it) => is_ca = Some(it.ca),
+            ParsedExtension::KeyUsage(it) => has_usage = Some(it.key_cert_sign()),
+            ParsedExtension::NSCertType(it) => has_netscape_type = it.ssl_ca(),
+            _ => {}
+        }
+    }
+    let is_v1_root =
+        certificate.version() == X509Version::V1 && certificate.subject() == certificate.issuer();
+    let is_old_ca = is_v1_root || has_usage.is_some() || has_netscape_type;
+    has_usage != Some(false) && is_ca.unwrap_or(is_old_ca)
 }
 
 /// A time before 1970 counts as just after it, because 0 means "never" in a metric.

@@ -11,6 +11,7 @@ use magpie_admin_client::NodeHttp;
 use serde_json::json;
 
 use super::paged::{Paged, check_quorum};
+use super::question::confirming;
 use super::table::Table;
 use super::unseen::joined;
 
@@ -41,6 +42,9 @@ enum Command {
     Remove {
         /// The name of the key
         name: String,
+        /// Remove the last key even if the node then serves its own machine without a credential
+        #[arg(short, long)]
+        yes: bool,
     },
     /// List the API keys, without their secrets
     List,
@@ -94,8 +98,8 @@ impl ApiKeyArgs {
                     println!("{secret}");
                 }
             }
-            Command::Remove { name } => {
-                if node.remove_api_key(name).send_if_found()?.is_none() {
+            Command::Remove { name, yes } => {
+                if confirming(*yes, |it| node.remove_api_key(name, it).send_if_found())?.is_none() {
                     bail!("there is no API key \"{name}\"");
                 }
                 match json {

@@ -238,12 +238,9 @@ impl Job<'_> {
             .write(location);
             written.map_err(|error| anyhow!("the backup is complete, but the next one cannot continue it: {}.json cannot be written: {error}", stored.path.display()))?;
         }
-        if let (Some(base), None) = (&base, continued) {
-            eprintln!(
-                "magpie: this is a full backup, because {}",
-                base.as_ref()
-                    .map_or_else(String::clone, |it| why_refused(it, &stored).to_owned())
-            );
+        let not_offered = base.as_ref().and_then(|it| it.as_ref().err());
+        if let Some(why) = not_offered.or(stored.header.why_full.as_ref()) {
+            eprintln!("magpie: this is a full backup, because {why}");
         }
         println!("{}", self.report(&stored, part_bytes.iter().sum()));
         Ok((name, stored.header.cluster))
@@ -253,6 +250,7 @@ impl Job<'_> {
         let base = base.cloned().map(|it| BaseBackup {
             name: it.name,
             cluster_id: it.cluster_id,
+            id: it.id,
             indexes: it.indexes,
             full_indexes: it.full_indexes,
         });
@@ -322,6 +320,7 @@ impl Stored {
         Sidecar {
             name: name.to_string(),
             cluster_id: self.header.cluster.to_string(),
+            id: self.header.id.clone(),
             started_ms: self.header.started_ms,
             bytes: self.bytes,
             sha256: self.sha256.clone(),
@@ -365,15 +364,6 @@ fn parse_keep(text: &str) -> Result<NonZeroUsize, &'static str> {
         .map_err(|_| "it must be a number from 1 on; omit --keep to keep all backups")
 }
 
-/// Why the node has not continued the chain that it was offered.
-fn why_refused(base: &Sidecar, stored: &Stored) -> &'static str {
-    if base.cluster_id != stored.header.cluster.to_string() {
-        "the newest one is of another cluster, or from before a restore"
-    } else {
-        "the record of erasures does not reach back to the last one. If this repeats, raise cluster.erasure_record_bytes or cluster.erasure_record_age"
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
@@ -390,6 +380,8 @@ mod tests {
             per_partition: false,
             part: None,
             is_import: false,
+            id: None,
+            why_full: None,
             release: String::new(),
             data_format: magpie_state::Version::NEWEST,
             cluster: ClusterId(1),

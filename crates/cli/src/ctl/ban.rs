@@ -35,7 +35,7 @@ enum Command {
         #[command(flatten)]
         target: Target,
         /// Duration, such as 30m, 1h or 7d; permanent by default
-        #[arg(long = "for", value_name = "TIME", value_parser = humantime::parse_duration)]
+        #[arg(long = "for", value_name = "TIME", value_parser = parse_period)]
         period: Option<Duration>,
         /// A note for operators; clients do not see it. By default, an existing ban keeps its note
         #[arg(long, value_name = "TEXT")]
@@ -147,6 +147,16 @@ impl BanArgs {
             Command::List { limit, after } => list(node, *limit, after.as_deref(), json),
         }
     }
+}
+
+fn parse_period(text: &str) -> anyhow::Result<Duration> {
+    let period = humantime::parse_duration(text)?;
+    if period.is_zero() {
+        bail!(
+            "the ban would expire at once: omit --for for a permanent ban, or lift a ban with `magpie ctl ban remove`"
+        );
+    }
+    Ok(period)
 }
 
 fn preview(effect: DisconnectPreview, target: &str, new: &NewBan) -> Preview {

@@ -7,12 +7,12 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
-use magpie_admin::api::history_rules::{HistoryLimits, HistoryRule};
+use magpie_admin::api::history_rules::{HistoryLimits, HistoryRule, SetParams};
 use magpie_admin_client::NodeHttp;
 use magpie_audit::escape;
 use serde_json::json;
 
-use super::question::{can_be_asked, confirm};
+use super::question::{can_be_asked, confirm, confirming};
 use super::sessions::last_seen;
 use super::table::{Table, or_dash};
 
@@ -37,6 +37,11 @@ enum Command {
         /// Disk space for one copy of the history, such as 50GiB; by default 10GiB for a new rule, and unchanged for an existing one
         #[arg(long, value_name = "SIZE", value_parser = parse_size)]
         bytes: Option<u64>,
+        /// Make the topics chats for their members, and turn chats on; =false ends that. Unless you
+        /// name them, it sets --edit-within 48h, --announce-erasures, --only-stored and a quota. In a
+        /// cluster without ACL rules, it adds one, so that everything else is denied
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        chats: Option<bool>,
         /// Let senders edit and delete their messages for this long, such as 48h; 0 disables that. By default off for a new rule, and unchanged for an existing one
         #[arg(long = "edit-within", value_name = "TIME", value_parser = parse_window)]
         edit_within_s: Option<u64>,
@@ -88,6 +93,7 @@ impl HistoryArgs {
                 filter,
                 for_s,
                 bytes,
+                chats,
                 edit_within_s,
                 announce_erasures,
                 qos0,
@@ -102,6 +108,7 @@ impl HistoryArgs {
                 let limits = HistoryLimits {
                     for_s: *for_s,
                     bytes_max: *bytes,
+                    chats: *chats,
                     edit_within_s: *edit_within_s,
                     announce_erasures: *announce_erasures,
                     qos0: *qos0,
@@ -109,7 +116,7 @@ impl HistoryArgs {
                     only_stored: *only_stored,
                     expiry_intervals_s: expiry_intervals.clone().map(|it| it.0),
                 };
-                set(node, filter, &limits, json)
+                set(node, not_empty(filter)?, &limits, *yes, json)
             }
             Command::List => list(node, json),
             Command::Remove { filter, yes } => remove(node, filter, *yes, json),
@@ -135,8 +142,18 @@ fn confirm_lower_limits(
     }
 }
 
-fn set(node: &NodeHttp, filter: &str, body: &HistoryLimits, json: bool) -> anyhow::Result<()> {
-    let response = node.set_history_rule(not_empty(filter)?, body).send()?;
+fn set(
+    node: &NodeHttp,
+    filter: &str,
+    body: &HistoryLimits,
+    yes: bool,
+    json: bool,
+) -> anyhow::Result<()> {
+    let response = confirming(yes, |it| {
+        let (close, confirm) = (body.chats == Some(true), it.confirm);
+        node.set_history_rule(filter, &SetParams { close, confirm }, body)
+            .send()
+    })?;
     let rule = response.parse()?;
     warn(&rule.filter, &rule.warnings);
     if json {
@@ -153,6 +170,9 @@ fn set(node: &NodeHttp, filter: &str, body: &HistoryLimits, json: bool) -> anyho
         escape(filter),
         limits(&rule)
     );
+    if rule.chats {
+        println!("its topics are chats: `magpie ctl membership add` adds their members");
+    }
     if rule.only_stored {
         println!("the QoS 0 and retained messages of MQTT clients are refused");
     }
@@ -179,6 +199,7 @@ fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         "QOS 0",
         "ONLY STORED",
         "EXPIRY INTERVALS",
+        "CHATS",
     ]);
     for rule in node.history_rules().read()?.rules {
         warn(&rule.filter, &rule.warnings);
@@ -194,6 +215,7 @@ fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
             &or_dash(rule.qos0.then_some("kept")),
             &or_dash(rule.only_stored.then_some("yes")),
             &or_dash(expiry_intervals(&rule)),
+            &or_dash(rule.chats.then_some("yes")),
         ]);
     }
     print!("{table}");
@@ -212,8 +234,11 @@ fn remove(node: &NodeHttp, filter: &str, yes: bool, json: bool) -> anyhow::Resul
             size.unwrap_or_default()
         ))?;
     }
-    let removal = node.remove_history_rule(not_empty(filter)?);
-    removal.send_if_found()?.ok_or_else(absent)?;
+    let filter = not_empty(filter)?;
+    confirming(yes, |it| {
+        node.remove_history_rule(filter, it).send_if_found()
+    })?
+    .ok_or_else(absent)?;
     match json {
         true => println!("{:#}", json!({ "removed": filter })),
         false => println!("the history rule {name} is removed, with its history"),

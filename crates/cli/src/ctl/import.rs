@@ -78,6 +78,15 @@ pub(super) fn json_documents(text: &str) -> anyhow::Result<Option<Vec<Value>>> {
     Ok(Some(documents))
 }
 
+/// The clients of Mosquitto's `dynamic-security.json`, if the documents are that file.
+pub(super) fn dynamic_security_clients(documents: &[Value]) -> Option<&[Value]> {
+    let [document] = documents else { return None };
+    let is_one = ["defaultACLAccess", "roles", "groups"]
+        .iter()
+        .any(|it| !document[it].is_null());
+    Some(document["clients"].as_array().filter(|_| is_one)?)
+}
+
 /// A missing page would lose users, or deny rules, without notice.
 fn check_pages(documents: &[Value]) -> anyhow::Result<()> {
     let missing = |page: u64| {

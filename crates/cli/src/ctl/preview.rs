@@ -131,6 +131,9 @@ pub(super) fn clients_table(clients: &[AffectedClient], losing: usize) -> String
     for client in clients.iter().take(SHOWN_MAX) {
         let loses = match (client.loses.as_str(), &client.filter) {
             ("connection", _) => String::from("its connection"),
+            ("publishing", Some(filter)) => {
+                format!("the permission to publish to some or all of {filter}")
+            }
             (_, Some(filter)) => format!("its connection, for its subscription to {filter}"),
             _ => String::from("all that it publishes"),
         };

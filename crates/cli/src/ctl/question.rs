@@ -3,6 +3,9 @@
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
 use anyhow::bail;
+use magpie_admin::api::confirmation::Confirmation;
+use magpie_admin_client::Unconfirmed;
+use magpie_audit::escape;
 
 /// Whether an operator is at a terminal.
 pub(crate) fn can_be_asked() -> bool {
@@ -18,6 +21,20 @@ pub(crate) fn accept_risk(risk: &str) -> anyhow::Result<()> {
         bail!("{risk}. Nothing was changed: confirm it with --yes");
     }
     confirm(&format!("Warning: {risk}. Continue?"))
+}
+
+/// Sends a request, and sends it again if the node names a risk that the operator accepts.
+///
+/// # Errors
+/// Those of the request, and of [`accept_risk`].
+pub(crate) fn confirming<T>(
+    yes: bool,
+    send: impl Fn(&Confirmation) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    send(&Confirmation { confirm: yes }).or_else(|error| {
+        accept_risk(&escape(&error.downcast::<Unconfirmed>()?.risk).to_string())?;
+        send(&Confirmation { confirm: true })
+    })
 }
 
 /// Asks on standard error, so that standard output stays what `--json` says.

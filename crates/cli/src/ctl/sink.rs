@@ -13,7 +13,7 @@ use magpie_audit::escape;
 use serde_json::json;
 
 use super::history::warn;
-use super::question::{accept_risk, can_be_asked, confirm};
+use super::question::{can_be_asked, confirm, confirming};
 use super::sessions::last_seen;
 use super::table::Table;
 use super::unseen::joined;
@@ -119,10 +119,8 @@ impl SinkArgs {
                 yes,
             } => {
                 let settings = options.settings(clear)?;
-                if !yes {
-                    confirm_new_origin(node, name, &settings)?;
-                }
-                return print(&node.set_sink(name, &settings).send()?, json);
+                let sink = confirming(*yes, |it| node.set_sink(name, it, &settings).send())?;
+                return print(&sink, json);
             }
             Command::List => return list(node, json),
             Command::Pause { name } => {
@@ -145,47 +143,6 @@ impl SinkArgs {
         }
         Ok(())
     }
-}
-
-/// Asks before a stored credential goes to another scheme, host or port.
-fn confirm_new_origin(node: &NodeHttp, name: &str, new: &SinkSettings) -> anyhow::Result<()> {
-    let Some(url) = &new.url else { return Ok(()) };
-    let mut sinks = node.sinks().read()?.sinks.into_iter();
-    let Some(old) = sinks.find(|it| it.name == name && origin(&it.url) != origin(url)) else {
-        return Ok(());
-    };
-    let keeps = |password: &Option<String>, owner: &Option<String>| {
-        password.is_none() && owner.as_deref() != Some("")
-    };
-    let credentials = [
-        ("secrets", old.secret_count > 0 && new.secrets.is_none()),
-        (
-            "headers",
-            !old.header_names.is_empty() && new.headers.is_none(),
-        ),
-        (
-            "sasl",
-            old.sasl_mechanism.is_some() && keeps(&new.sasl_password, &new.sasl_mechanism),
-        ),
-        (
-            "login",
-            old.username.is_some() && keeps(&new.password, &new.username),
-        ),
-    ];
-    let kept = Vec::from_iter(credentials.iter().filter(|it| it.1).map(|it| it.0)).join(",");
-    if kept.is_empty() {
-        return Ok(());
-    }
-    accept_risk(&format!(
-        "the credentials for {} would be used for the new address too. To prevent that, give new ones, or add --clear {kept}",
-        origin(&old.url)
-    ))
-}
-
-/// The scheme, the hosts and the ports of a URL.
-fn origin(url: &str) -> String {
-    let parts = Vec::from_iter(url.split(['/', '?', '#']).take(3));
-    parts.join("/").to_ascii_lowercase()
 }
 
 /// Prints a sink that was added or changed.

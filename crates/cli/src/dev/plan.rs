@@ -97,6 +97,9 @@ impl Plan {
             if let Some(memory_max) = memory_max.clone() {
                 flag("--memory-max", memory_max);
             }
+            if !for_all.sets("trust_loopback") {
+                arguments.push("--trust-loopback".to_owned());
+            }
             let (flags, mut listeners) = flags_of(&flags, number);
             let mut variables = for_all.variables.clone();
             for (name, value) in variables.iter_mut().filter(|it| it.0.ends_with("__LISTEN")) {

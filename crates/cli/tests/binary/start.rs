@@ -141,49 +141,33 @@ fn what_cannot_work_is_told_at_once_and_with_exit_code_1() {
 fn check_config_names_the_changed_defaults_that_apply() {
     let notes = |settings: &[(&str, &str)]| {
         let node = Node::new(settings);
-        node.write("jwt.key", "0123456789abcdef0123456789abcdef");
+        node.write("token", "0123456789abcdef0123456789abcdef");
         let (code, _, error) = magpie_tests::streams(&mut node.configured("check-config"));
         assert_eq!(code, 0, "{error}");
         [
-            "mqtt3_over_limit",
-            "jwt_audience",
-            "jwt_lifetime_max",
-            "ACL rule",
+            "trust_loopback",
+            "$delayed/",
+            "sso.other_client_ids",
+            "needs a history rule",
         ]
         .map(|change| error.contains(change))
     };
-    let tokens = ("auth.jwt_secret_file", "jwt.key");
-    assert_eq!(notes(&[]), [true, false, false, false]);
-    assert_eq!(notes(&[tokens]), [true; 4]);
-    let decided = [
-        tokens,
-        ("session.mqtt3_over_limit", "close"),
-        ("auth.jwt_audience", "mqtt"),
-        ("auth.jwt_lifetime_max", "1h"),
-        ("allow_anonymous", "true"),
+    assert_eq!(notes(&[]), [true, true, false, false]);
+    let sso = [
+        ("sso.issuer", "https://id.example.com"),
+        ("sso.client_id", "dashboard"),
+        ("sso.scopes", "admins=admin"),
     ];
-    assert_eq!(notes(&decided), [false; 4]);
-}
-
-#[test]
-fn check_config_asks_for_the_origins_of_pages_with_client_certificates() {
-    let has_note = |more: &[(&str, &str)]| {
-        let listener = [
-            ("listeners.web.listen", "127.0.0.1:0"),
-            ("listeners.web.transport", "ws"),
-            ("listeners.web.proxy_protocol", "true"),
-        ];
-        let node = Node::new(&[&listener, more].concat());
-        let (code, _, error) = magpie_tests::streams(&mut node.configured("check-config"));
-        assert_eq!(code, 0, "{error}");
-        error.contains("a web page of another host")
-    };
-    let proxy = ("listeners.web.proxy_certificates_from", "127.0.0.1");
-    let name = ("auth.certificate_name", "cn");
-    assert!(!has_note(&[]));
-    assert!(has_note(&[proxy, name]));
-    let origins = ("websocket.origins", "https://app.example");
-    assert!(!has_note(&[proxy, name, origins]));
+    assert_eq!(
+        notes(&[&sso[..], &[("cluster.chats", "true")]].concat()),
+        [true; 4]
+    );
+    let decided = [
+        ("api_token_file", "token"),
+        ("cluster.delayed", "false"),
+        ("sso.other_client_ids", "scripts"),
+    ];
+    assert_eq!(notes(&[sso, decided].concat()), [false; 4]);
 }
 
 /// Runs a node that must refuse to start, and returns its output.

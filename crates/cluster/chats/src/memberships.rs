@@ -146,10 +146,10 @@ impl TopicMemberships {
         })
     }
 
-    /// Whether `cluster.chats` is set.
+    /// Whether chats are on, by `cluster.chats` or by the flag of a history rule.
     #[must_use]
     pub fn has_chats(&self) -> bool {
-        self.partitions.config.settings.get().chats
+        self.control.has_chats()
     }
 
     /// The filters whose push events name members.

@@ -237,7 +237,7 @@ impl Leader<'_> {
             cursor.round.is_some(),
         );
         (round.skips_quiet, round.member_filters) = (
-            self.push.config.settings.get().chats,
+            self.push.control.has_chats(),
             self.push.member_filters.clone(),
         );
         round

@@ -284,6 +284,37 @@ impl Cluster {
         message_id::position_of(id, partition, (self.mark(), self.partitions()))
     }
 
+    /// The setting that a filter of `$events/` lacks, if the cluster publishes none of its events.
+    #[must_use]
+    pub fn missing_event_source(&self, filter: &TopicFilter) -> Option<&'static str> {
+        let settings = self.partitions.config.settings.get();
+        let has_push = !self.partitions.config.all_push_filters().is_empty();
+        let sources = [
+            ("$events/presence/#", settings.events, "cluster.events"),
+            ("$events/waiting/#", settings.events, "cluster.events"),
+            (
+                "$events/connections/#",
+                settings.connection_events,
+                "cluster.connection_events",
+            ),
+            (
+                "$events/push/#",
+                has_push,
+                "cluster.push_filters or cluster.member_push_filters",
+            ),
+            (
+                "$events/withdrawn/#",
+                has_push,
+                "cluster.push_filters or cluster.member_push_filters",
+            ),
+        ];
+        let mut read = sources
+            .iter()
+            .filter(|it| TopicFilter::from_static(it.0).overlaps(filter));
+        let setting = read.clone().next()?.2;
+        read.all(|it| !it.1).then_some(setting)
+    }
+
     /// A member's name, or its id if it is not a member.
     #[must_use]
     pub fn name_of(&self, node: NodeId) -> String {

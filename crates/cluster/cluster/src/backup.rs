@@ -198,6 +198,8 @@ impl Backups {
             base: None,
             per_partition: false,
             is_import: false,
+            id: None,
+            why_full: None,
             part: None,
         })
     }

@@ -71,8 +71,9 @@ pub use operator::fan_out::{NodeQueries, NodeReply, QueryError, QueryHandler};
 pub use operator::heavy_users::{ReplicaUsage, SharedResource};
 pub use operator::inspect::{Inspector, WaitingMessages};
 pub use operator::scan::OfflineSubscription;
+pub use permission::CertificateCheck;
+pub use scheduled::Scheduler;
 pub use scheduled::list::{ScheduledAt, ScheduledPage, ScheduledQuery};
-pub use scheduled::{CertificateCheck, Scheduler};
 pub use settings::{SettingsStore, SettingsView};
 pub use start::prepare_data_dir;
 

@@ -1,17 +1,37 @@
 //! Checks whether the publishers of due messages may still publish them.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use magpie_access::{Action, OwnRules, Policy, Subject};
 use magpie_chats::memberships::TopicMemberships;
 use magpie_codec::Text;
 use magpie_control::Access;
-use magpie_state::{Permit, Publish, TopicMembership, any_covering};
+use magpie_state::{CertificateChain, Permit, Publish, TopicMembership, any_covering};
 
 /// The most concurrent reads of memberships for one batch. They share their read indexes.
 pub(crate) const READS_MAX: usize = 64;
+
+/// Says for each client whether one of its certificates is revoked, or `None` if it cannot yet.
+/// It may block.
+pub type CertificateCheck = Arc<dyn Fn(&[CertificateChain]) -> Option<Vec<bool>> + Send + Sync>;
+
+/// The revocation lists, which the broker provides once it runs. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct RevocationLists(pub(crate) Arc<OnceLock<CertificateCheck>>);
+
+impl RevocationLists {
+    /// Says for each client whether a list names one of its certificates.
+    pub(crate) async fn are_revoked(&self, clients: Vec<CertificateChain>) -> Option<Vec<bool>> {
+        if clients.iter().all(|it| it.is_empty()) {
+            return Some(vec![false; clients.len()]);
+        }
+        let check = Arc::clone(self.0.get()?);
+        let checking = magpie_task::spawn_blocking(move || check(&clients));
+        checking.await.ok()?
+    }
+}
 
 /// The standing of a due message's publisher.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,7 +6,7 @@
 pub(crate) mod list;
 mod requests;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_access::Policy;
@@ -21,12 +21,11 @@ use magpie_partitions::stream::Done;
 use magpie_partitions::{DueTime, Partitions};
 use magpie_state::partition::{PartitionState, Scheduled};
 use magpie_state::{
-    CertificateChain, Condition, PartitionId, Position, Publish, Record, ScheduleRecord,
-    partition_of,
+    Condition, PartitionId, Position, Publish, Record, ScheduleRecord, partition_of,
 };
 use magpie_storage::Log;
 
-use crate::permission::{self, Permission};
+use crate::permission::{self, CertificateCheck, Permission, RevocationLists};
 use magpie_codec::Message;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -41,10 +40,6 @@ const GAUGES: [&Metric<Gauge, 1>; 2] = [
     &magpie_metrics::DELAYED_BYTES,
 ];
 
-/// Says for each client whether one of its certificates is revoked, or `None` if it cannot yet.
-/// It may block.
-pub type CertificateCheck = Arc<dyn Fn(&[CertificateChain]) -> Option<Vec<bool>> + Send + Sync>;
-
 /// Lists, cancels and publishes scheduled messages. Cheap to clone.
 #[derive(Clone)]
 pub struct Scheduler {
@@ -54,7 +49,7 @@ pub struct Scheduler {
     memberships: Arc<TopicMemberships>,
     sessions: Sessions,
     log: Log,
-    certificate_check: Arc<OnceLock<CertificateCheck>>,
+    pub(crate) revocation_lists: RevocationLists,
 }
 
 impl Scheduler {
@@ -74,13 +69,13 @@ impl Scheduler {
             memberships,
             sessions,
             log,
-            certificate_check: Arc::default(),
+            revocation_lists: RevocationLists::default(),
         }
     }
 
     /// Sets the check of revocation lists, once. Until then, a message with a certificate waits.
     pub fn check_certificates_with(&self, check: CertificateCheck) {
-        self.certificate_check.get_or_init(|| check);
+        self.revocation_lists.0.get_or_init(|| check);
     }
 
     /// Starts to publish due messages, once the cluster has formed.
@@ -125,7 +120,9 @@ impl Scheduler {
         let publishes = Vec::from_iter(due.iter().map(|(_, it)| (it.permit, it.publish())));
         self.access.confirm_policy(Duration::ZERO).await;
         let checked = permission::check(&self.access, &self.memberships, &publishes).await?;
-        let standings = checked.into_iter().zip(self.are_revoked(&due).await?);
+        let chains = due.iter().map(|(_, it)| it.certificates.clone());
+        let revoked = self.revocation_lists.are_revoked(chains.collect()).await?;
+        let standings = checked.into_iter().zip(revoked);
         let allowed = standings.map(|(it, is_revoked)| it == Permission::Granted && !is_revoked);
         let published_ms = self.partitions.clock.later_ms();
         let mut records = Vec::new();
@@ -174,17 +171,6 @@ impl Scheduler {
             Some(())
         })
         .await
-    }
-
-    /// Says for each message whether a revocation list names a certificate of its client.
-    async fn are_revoked(&self, due: &[(Position, Scheduled)]) -> Option<Vec<bool>> {
-        if due.iter().all(|(_, it)| it.certificates.is_empty()) {
-            return Some(vec![false; due.len()]);
-        }
-        let check = Arc::clone(self.certificate_check.get()?);
-        let clients = Vec::from_iter(due.iter().map(|(_, it)| it.certificates.clone()));
-        let checking = magpie_task::spawn_blocking(move || check(&clients));
-        checking.await.ok()?
     }
 }
 

@@ -399,6 +399,7 @@ fn form(cluster: &Features, settings: &Settings) {
         access: access.clone(),
         memberships: Arc::clone(&cluster.memberships),
         history: cluster.history.clone(),
+        revocation_lists: cluster.scheduler.revocation_lists.clone(),
     };
     cluster.sessions.form(
         access,

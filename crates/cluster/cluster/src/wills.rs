@@ -1,7 +1,8 @@
 //! Decides whether a due will is published.
 //!
-//! It needs the same permission as a scheduled message. But a ban or a revoked token stops only a
-//! post to a chat: without its status will, the device would appear to be online for ever.
+//! It needs the same permission as a scheduled message. But without its status will, a device would
+//! appear to be online for ever. So after a ban or a revocation, a status will without a delay is
+//! still published. One with a delay could come days later, and only clears the device's status.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,11 +13,11 @@ use magpie_archive::History;
 use magpie_chats::memberships::TopicMemberships;
 use magpie_codec::TopicFilter;
 use magpie_control::Access;
-use magpie_delivery::sessions::outbox::WillCheck;
+use magpie_delivery::sessions::outbox::{DueWill, WillCheck, WillFate};
 use magpie_state::{Permit, Publish};
 use tokio::time::Instant;
 
-use crate::permission::{self, Permission, READS_MAX};
+use crate::permission::{self, Permission, READS_MAX, RevocationLists};
 
 /// How long wills wait for the control group to confirm the local policy, beyond the cluster's
 /// latency. After that, those that the policy allows are published.
@@ -29,6 +30,7 @@ pub(crate) struct Wills {
     pub(crate) access: Access,
     pub(crate) memberships: Arc<TopicMemberships>,
     pub(crate) history: History,
+    pub(crate) revocation_lists: RevocationLists,
 }
 
 impl Wills {
@@ -37,42 +39,53 @@ impl Wills {
         Arc::new(move |due, since| Box::pin(Arc::clone(&this).check(due, since)))
     }
 
-    async fn check(
-        self: Arc<Self>,
-        due: Vec<(Permit, Publish)>,
-        since: Instant,
-    ) -> Option<Vec<bool>> {
+    async fn check(self: Arc<Self>, due: Vec<DueWill>, since: Instant) -> Option<Vec<WillFate>> {
         let within = CONFIRM_WITHIN + self.access.confirmation_latency();
         let confirming = self.access.confirm_policy_as_of(since);
         let is_confirmed = tokio::time::timeout(within, confirming).await.is_ok();
         if !is_confirmed && !self.access.is_policy_current() {
             return None;
         }
-        let checked = permission::check(&self.access, &self.memberships, &due).await?;
-        let all = checked.into_iter().zip(&due);
+        let publishes = Vec::from_iter(due.iter().map(|it| (it.permit, it.publish.clone())));
+        let checked = permission::check(&self.access, &self.memberships, &publishes).await?;
+        let chains = due
+            .iter()
+            .map(|it| it.certificates.clone().unwrap_or_default());
+        let revoked = self.revocation_lists.are_revoked(chains.collect()).await?;
+        let all = due.iter().zip(checked).zip(revoked);
         let decisions =
-            Vec::from_iter(all.map(|(it, (permit, will))| self.allows(it, *permit, will)));
+            Vec::from_iter(all.map(|((will, it), is_revoked)| self.fate(will, it, is_revoked)));
         let decisions = stream::iter(decisions).buffered(READS_MAX).boxed();
-        let mut allowed: Vec<_> = Option::from_iter(decisions.collect::<Vec<_>>().await)?;
-        if let Some(denied) = allowed.iter().position(|it| !it) {
+        let mut fates: Vec<_> = Option::from_iter(decisions.collect::<Vec<_>>().await)?;
+        if let Some(denied) = fates.iter().position(|it| *it != WillFate::Published) {
             magpie_failpoint::case!(
                 "a will is denied after a slow confirmation",
                 is_confirmed && since.elapsed() > CONFIRM_WITHIN
             );
             if !is_confirmed {
                 // The policy may be outdated, which is no reason to drop a will for good.
-                allowed.truncate(denied);
+                fates.truncate(denied);
             }
         }
-        Some(allowed)
+        Some(fates)
     }
 
-    async fn allows(&self, permission: Permission, permit: Permit, will: &Publish) -> Option<bool> {
-        match permission {
-            Permission::Granted if !self.is_revoked(permit, will) => Some(true),
-            Permission::Granted | Permission::LockedOut => Box::pin(self.is_status(will)).await,
-            Permission::Denied => Some(false),
-        }
+    async fn fate(
+        &self,
+        due: &DueWill,
+        permission: Permission,
+        has_revoked_certificate: bool,
+    ) -> Option<WillFate> {
+        let will = &due.publish;
+        let is_revoked = has_revoked_certificate || self.is_revoked(due.permit, will);
+        let is_delayed = due.certificates.is_some();
+        Some(match permission {
+            Permission::Denied => WillFate::Dropped,
+            Permission::Granted if !is_revoked => WillFate::Published,
+            _ if is_delayed && will.retain => WillFate::Clears,
+            _ if !is_delayed && Box::pin(self.is_status(will)).await? => WillFate::Published,
+            _ => WillFate::Dropped,
+        })
     }
 
     /// Whether the user's tokens were revoked after the CONNECT, whose time the will still has.

@@ -68,6 +68,8 @@ impl Formats {
             release: String::from(env!("CARGO_PKG_VERSION")),
             fits_budget: match self.control.allows(Version::FLOOR) {
                 true => None,
+                // The cluster has a ceiling already, so the upgrade refuses nothing new.
+                false if self.control.state(|it| it.has_memory_ceiling()) => Some(true),
                 false => self.access.budget.fits_data(),
             },
         }

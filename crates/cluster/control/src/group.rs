@@ -47,6 +47,7 @@ struct View {
     format: ClusterFormat,
     uses_topic_memberships: watch::Sender<bool>,
     has_history_rules: AtomicBool,
+    has_chat_rules: AtomicBool,
     /// The history rules that have restrictions.
     restricting_rules: ArcSwap<Vec<HistoryRule>>,
     changes: Arc<FilterChanges>,
@@ -64,6 +65,7 @@ impl ControlGroup {
             format: ClusterFormat::new(Version::FIRST),
             uses_topic_memberships: watch::Sender::new(false),
             has_history_rules: AtomicBool::new(false),
+            has_chat_rules: AtomicBool::new(false),
             restricting_rules: ArcSwap::default(),
             changes: Arc::default(),
             incarnations: Arc::default(),
@@ -124,6 +126,11 @@ impl ControlGroup {
     /// Whether the applied control state has a history rule.
     pub fn has_history_rules(&self) -> bool {
         self.view.has_history_rules.load(Ordering::Relaxed)
+    }
+
+    /// Whether chats are on, by `cluster.chats` or by the flag of a history rule.
+    pub fn has_chats(&self) -> bool {
+        self.view.has_chat_rules.load(Ordering::Relaxed) || self.node.config.settings.get().chats
     }
 
     /// Reads the history rules that have restrictions, without a lock.
@@ -238,6 +245,8 @@ impl ControlGroup {
         view.has_history_rules.store(has_rules, Ordering::Relaxed);
         self.state(|state| {
             let rules = state.history().rules.iter();
+            let has_chats = rules.clone().any(|it| it.has_chats);
+            view.has_chat_rules.store(has_chats, Ordering::Relaxed);
             let restricting = rules.filter(|it| !it.restrictions.is_empty());
             if !restricting.clone().eq(view.restricting_rules.load().iter()) {
                 view.restricting_rules

@@ -115,6 +115,17 @@ impl Subscriptions {
         self.routes.note_memberships(uncovered);
     }
 
+    /// Resolves when this node's tails have offered the messages up to these committed positions.
+    pub fn offered(&self, ends: Vec<(PartitionId, Position)>) -> BoxFuture<'static, ()> {
+        let barrier = self.barrier().clone();
+        Box::pin(async move {
+            let passed = ends
+                .iter()
+                .map(|(of, end)| barrier.passed_here(*of, end.index()));
+            futures::future::join_all(passed).await;
+        })
+    }
+
     /// Waits until the filters of `watch` are in effect, and this node's tails have passed everything that was committed in `partitions`
     /// before the call. Returns an index per partition; every later commit has a higher one.
     ///

@@ -24,7 +24,8 @@ use crate::stream::Stream;
 use crate::{Config, Error};
 
 /// The longest wait for a read index, and for a replica to apply it, if a stale result is better than none.
-pub const FRESH_WITHIN: Duration = Duration::from_secs(1);
+const FRESH_WITHIN: Duration = Duration::from_secs(1);
+const NO_QUORUM: &str = "a partition has no leader with a quorum";
 
 /// This node's access to all partitions, wherever their replicas are. Cheap to clone.
 ///
@@ -214,8 +215,7 @@ impl Partitions {
     /// An index of the partition's log that covers everything committed before this call.
     pub async fn read_index(&self, partition: PartitionId) -> Result<u64, Error> {
         let index = self.read_indexes(partition).ask().await;
-        let why = "a partition has no leader with a quorum";
-        index.ok_or_else(|| self.outages().explain(partition, why))
+        index.ok_or_else(|| self.outages().explain(partition, NO_QUORUM))
     }
 
     /// Repeats a query until the partition's leader answers, or the publish deadline has passed.
@@ -239,6 +239,34 @@ impl Partitions {
         let asked = self.read_indexes(partition).ask();
         let index = timeout(self.config.for_call(FRESH_WITHIN), asked).await;
         index.ok().flatten().unwrap_or_default()
+    }
+
+    /// As [`index_now`](Self::index_now), for a read that must fail rather than answer from the past.
+    ///
+    /// # Errors
+    /// The partition has had no leader with a quorum for the length of an election.
+    pub async fn current_index(&self, partition: PartitionId) -> Result<u64, Error> {
+        let within = self.config.for_call(FRESH_WITHIN) + 2 * self.config.election_timeout;
+        let index = timeout(within, self.read_index(partition)).await;
+        index.map_err(|_| self.outages().explain(partition, NO_QUORUM))?
+    }
+
+    /// Waits until a replica has applied a [current index](Self::current_index).
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] if it lags.
+    pub async fn await_applied(&self, group: &Partition, index: u64) -> Result<(), Error> {
+        match timeout(
+            self.config.for_call(FRESH_WITHIN),
+            group.wait_applied(index),
+        )
+        .await
+        {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(Error::NotProposed(
+                "a replica lags behind its leader: try again, or ask another node",
+            )),
+        }
     }
 
     /// The local replica, once it has applied what was committed before this call. A lagging one

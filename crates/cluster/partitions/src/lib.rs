@@ -31,7 +31,7 @@ pub mod stream;
 pub use config::erasure_schedule::OldPass;
 pub use config::settings::{ClusterSettings, RetentionRule};
 pub use config::{Config, ConfigError};
-pub use handle::{FRESH_WITHIN, Partitions};
+pub use handle::Partitions;
 pub use interface::attachment::{Attach, Attached, Detach, Handover};
 pub use interface::error::{Error, Readiness};
 pub use interface::event::{ActivityKind, ChatActivity, Event, Events, Mark};

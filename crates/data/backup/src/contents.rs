@@ -19,6 +19,8 @@ pub struct Contents {
     pub bans: usize,
     /// Persistent sessions.
     pub sessions: usize,
+    /// Memberships of users in groups.
+    pub memberships: usize,
     /// QoS 1 and 2 messages that are stored as rows: the queued ones, and recent ones that may have been delivered.
     pub messages: usize,
     /// Retained messages.
@@ -47,6 +49,7 @@ impl Contents {
     /// Adds one partition.
     pub fn add_partition(&mut self, state: &PartitionState) {
         self.sessions += state.sessions().stored_count();
+        self.memberships += state.memberships().count();
         self.messages += state.kept().held().count();
         self.retained_messages += state.retained().count();
     }

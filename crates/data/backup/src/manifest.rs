@@ -36,6 +36,12 @@ pub struct Header {
     /// Whether `magpie import` wrote it. Its cluster has never run, so no later write is missing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_import: bool,
+    /// The random id by which its cluster recognizes it as a base. Since data format 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// Why it is a full backup, although it was asked to continue a chain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub why_full: Option<String>,
 }
 
 impl Header {

@@ -28,6 +28,8 @@ fn header(partitions: u16) -> Header {
         omits_history: false,
         per_partition: false,
         is_import: false,
+        id: None,
+        why_full: None,
         part: None,
         base: None,
     }

@@ -21,6 +21,10 @@ enum Stage {
     Queued(Positions),
     /// The retained messages are.
     Retained,
+    /// The live messages that have replaced retained ones are yet to reach the queue.
+    Replaced,
+    /// They are in the inbox's batches up to this number.
+    Batched(u8),
     /// The session has them all, and is sending those below this mark.
     Sending(u64),
 }
@@ -38,8 +42,16 @@ impl CatchingUp {
         Self(Stage::Resuming)
     }
 
-    /// Returns whether the wait has ended.
-    pub fn poll(&mut self, inbox: &Inbox, queue: &impl QueueLock, session: &Session) -> bool {
+    /// Returns whether the wait has ended. `replaced` has what the reads have
+    /// [left out](crate::RetainedRead::replaced) so far, once the tails have offered all of it.
+    pub fn poll(
+        &mut self,
+        inbox: &Inbox,
+        queue: &impl QueueLock,
+        session: &Session,
+        replaced: Option<&Positions>,
+    ) -> bool {
+        let sending = || Stage::Sending(session.mark_deliveries());
         loop {
             let next = match &self.0 {
                 Stage::Resuming => queue
@@ -50,7 +62,22 @@ impl CatchingUp {
                     .then_some(Stage::Retained),
                 Stage::Retained => (inbox.retained.as_ref())
                     .is_none_or(|it| !it.has_priority())
-                    .then(|| Stage::Sending(session.mark_deliveries())),
+                    .then_some(Stage::Replaced),
+                Stage::Replaced if replaced.is_some_and(Vec::is_empty) => Some(sending()),
+                Stage::Replaced => queue.with_queue(|it| {
+                    let further = u8::from(!it.deliveries.is_empty());
+                    let last = Stage::Batched(inbox.batch_number.wrapping_add(further));
+                    it.has_read(replaced?).then_some(last)
+                }),
+                Stage::Batched(last) => {
+                    let is_over = match inbox.batch_number.wrapping_sub(*last).cast_signed() {
+                        1.. => true,
+                        0 => inbox.is_drained(),
+                        // The deliveries may have been withdrawn.
+                        _ => inbox.is_drained() && queue.with_queue(|it| it.deliveries.is_empty()),
+                    };
+                    is_over.then(sending)
+                }
                 Stage::Sending(mark) => return session.has_sent(*mark),
             };
             match next {

@@ -51,6 +51,8 @@ pub struct Inbox {
     /// Deliveries taken from the queue all at once, so that a burst needs the lock only once.
     pub(crate) batch: VecDeque<Delivery>,
     pub(crate) is_batch_compact: bool,
+    /// Counts the batches, and wraps around.
+    pub(crate) batch_number: u8,
     /// The weight of the deliveries passed to the session since the last exchange.
     pub(crate) freed: Weight,
     /// The messages from a log that were completed since the last exchange.
@@ -105,6 +107,7 @@ impl Inbox {
         if takes {
             mem::swap(&mut queue.deliveries, &mut self.batch);
             (queue.compacted, self.is_batch_compact) = (0, false);
+            self.batch_number = self.batch_number.wrapping_add(1);
         }
         takes || has_unread
     }

@@ -41,7 +41,7 @@ pub use assignments::{ShareDone, ShareProgress};
 pub use caught_up::CatchingUp;
 pub use grant::{Grant, Now};
 pub use inbox::{Done, Gap, Inbox};
-pub use origin::{AssignmentId, Origin, Positions};
+pub use origin::{AssignmentId, Origin, Positions, raise_position};
 pub use overlap::{COPIES_MAX, record_identifier};
 pub use queue::{NO_SHARE, Offered, Queue, QueueLock, SHARE_BYTES_MIN};
 pub use replays::{Kept, Qos0Cut, ReplayPage, ReplayPart, ReplayRead};

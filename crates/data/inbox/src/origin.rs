@@ -30,6 +30,14 @@ pub type AssignmentId = (PartitionId, JoinId, Position);
 /// At most one position per partition.
 pub type Positions = Vec<(PartitionId, Position)>;
 
+/// Lists a position, unless its partition has a later one.
+pub fn raise_position(positions: &mut Positions, (partition, position): (PartitionId, Position)) {
+    match positions.iter_mut().find(|(of, _)| *of == partition) {
+        Some((_, known)) => *known = position.max(*known),
+        None => positions.push((partition, position)),
+    }
+}
+
 /// Returns the start of the log for a partition that is not listed.
 pub(crate) fn position_in(
     positions: &[(PartitionId, Position)],

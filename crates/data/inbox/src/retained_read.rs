@@ -9,7 +9,7 @@ use magpie_session::{Delivery, SubscriptionState, Token};
 use magpie_state::{ClientId, Cursor, LogMessage, PartitionId, Position, StoredSubscription};
 
 use crate::grant::{Grant, Now, state_of};
-use crate::origin::{Origin, Positions};
+use crate::origin::{Origin, Positions, raise_position};
 use crate::subscriptions::has_lanes;
 
 /// A read ends with the page that reaches this many messages ...
@@ -28,6 +28,8 @@ pub struct RetainedRead {
     pub(crate) deliveries: Vec<Delivery>,
     /// The deliveries of the direct class that were published at about the time of the SUBSCRIBE, and so may also have arrived live.
     uncertain: Vec<Token>,
+    /// See [`replaced`](Self::replaced).
+    replaced: Positions,
     /// The filter of each message in `deliveries`, until the inbox takes them.
     found_by: Vec<TopicFilter>,
     /// See [`mark_pending`](Self::mark_pending).
@@ -167,6 +169,9 @@ impl RetainedRead {
         for (item, is_direct) in items {
             let origin = Origin::Retained(partition, item.position);
             let is_newer = item.position > upto;
+            if is_newer {
+                raise_position(&mut self.replaced, (partition, item.position));
+            }
             let comes_by_lane = is_newer && !is_direct;
             let was_sent = match item.qos {
                 QoS::AtMostOnce => scan.skips_qos_0 && (has_sent_any || !is_newer),
@@ -190,6 +195,13 @@ impl RetainedRead {
             scan.upto.pop();
         }
         scan.after = next;
+    }
+
+    /// In each partition, the newest message that it has found from after the SUBSCRIBE. The client
+    /// may get such a value only as a live message.
+    #[must_use]
+    pub fn replaced(&self) -> &[(PartitionId, Position)] {
+        &self.replaced
     }
 
     /// The size of the messages that it has found.

@@ -19,6 +19,9 @@ pub struct Sidecar {
     pub name: String,
     /// The cluster that it is from.
     pub cluster_id: String,
+    /// The id by which that cluster recognizes it. Since data format 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
     /// When it began, in Unix milliseconds.
     pub started_ms: u64,
     /// The size of the file.

@@ -72,6 +72,8 @@ impl Directory {
         let header = Header {
             per_partition: false,
             is_import: false,
+            id: None,
+            why_full: None,
             part: None,
             release: String::new(),
             data_format: Version(5),
@@ -100,6 +102,7 @@ impl Directory {
         }
         let sidecar = Sidecar {
             part_bytes: Vec::new(),
+            id: None,
             name: name.to_string(),
             cluster_id: cluster.to_string(),
             started_ms,

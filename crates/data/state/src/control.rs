@@ -82,6 +82,8 @@ pub struct ControlState {
     sinks: Sinks,
     uses_topic_memberships: bool,
     last_backup_ms: Option<u64>,
+    /// The ids of recent backups, newest first.
+    backup_ids: Vec<String>,
     /// Keys of rows changed since the last checkpoint.
     changed: HashSet<Vec<u8>, foldhash::fast::FixedState>,
 }
@@ -112,6 +114,7 @@ impl Default for ControlState {
             sinks: Sinks::default(),
             uses_topic_memberships: false,
             last_backup_ms: None,
+            backup_ids: Vec::new(),
             changed: HashSet::default(),
         }
     }
@@ -274,6 +277,7 @@ impl StateMachine for ControlState {
                 started_ms,
                 is_correction,
             }) => self.record_backup(started_ms, is_correction),
+            Ok(ControlCommand::BeginBackup { id }) => self.begin_backup(id),
             Ok(ControlCommand::CancelRaise) => self.cancel_raise(),
             Ok(ControlCommand::CommitRaise { raise, confirmed }) => {
                 self.commit_raise(raise, &confirmed)

@@ -26,7 +26,9 @@ const HAS_QUOTA: u64 = 1 << 61;
 const STORES_QOS0: u64 = 1 << 60;
 /// Set there if restrictions follow all other fields.
 const RESTRICTS: u64 = 1 << 59;
-const FLAGS: u64 = HAS_EDITS | ANNOUNCES | HAS_QUOTA | STORES_QOS0 | RESTRICTS;
+/// Set there if the rule's topics are chats.
+const HAS_CHATS: u64 = 1 << 58;
+const FLAGS: u64 = HAS_EDITS | ANNOUNCES | HAS_QUOTA | STORES_QOS0 | RESTRICTS | HAS_CHATS;
 
 /// All rules, at one revision.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -54,6 +56,8 @@ pub struct HistoryRule {
     pub edit_within_s: u64,
     /// Whether an erasure publishes a notice to the topics that it concerns.
     pub announces_erasures: bool,
+    /// Whether its topics are chats. That turns chats on in the whole cluster.
+    pub has_chats: bool,
     /// Whether it keeps the QoS 0 messages too.
     pub stores_qos0: bool,
     /// The bytes that one user may add to each partition's history per day; 0 for no limit.
@@ -71,6 +75,23 @@ impl HistoryRule {
     pub const QUOTAS: RangeInclusive<u64> = 1 << 10..=1 << 50;
     /// The longest retention period and edit window.
     pub const PERIOD_S_MAX: u64 = 36_500 * 86_400;
+
+    /// The edit window of chats that name none.
+    pub const CHAT_EDIT_WINDOW_S: u64 = 48 * 3600;
+
+    /// The largest quota with which one user can fill at most a quarter of a partition's budget.
+    #[must_use]
+    pub fn safe_quota(&self, partitions: u16) -> u64 {
+        // The period can begin just before a quota is renewed.
+        let days = self.retention_s.div_ceil(86_400) + 1;
+        self.bytes_max / u64::from(partitions.max(1)) / 4 / days
+    }
+
+    /// The quota of chats that name none. It is enough for a person, even if that is not safe.
+    #[must_use]
+    pub fn chat_quota(&self, partitions: u16) -> u64 {
+        (self.safe_quota(partitions) >> 10 << 10).clamp(256 << 10, 4 << 20)
+    }
 
     /// Parses a filter of messages to store.
     ///
@@ -98,6 +119,7 @@ impl HistoryRule {
             bytes_max: self.bytes_max,
             edit_within_s: self.edit_within_s,
             announces_erasures: self.announces_erasures,
+            has_chats: self.has_chats,
             stores_qos0: self.stores_qos0,
             user_bytes_per_day: self.user_bytes_per_day,
             restrictions: self.restrictions.clone(),
@@ -134,6 +156,9 @@ pub enum HistoryChange {
         /// See [`HistoryRule::announces_erasures`].
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         announces_erasures: bool,
+        /// See [`HistoryRule::has_chats`].
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        has_chats: bool,
         /// See [`HistoryRule::stores_qos0`].
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         stores_qos0: bool,
@@ -164,27 +189,6 @@ impl HistoryRules {
         match (change, known) {
             (HistoryChange::Remove { .. }, None) => return Ok(()),
             (HistoryChange::Remove { .. }, Some(at)) => drop(self.rules.remove(at)),
-            (
-                HistoryChange::Set {
-                    retention_s,
-                    bytes_max,
-                    edit_within_s,
-                    announces_erasures,
-                    stores_qos0,
-                    user_bytes_per_day,
-                    restrictions,
-                    ..
-                },
-                Some(at),
-            ) => {
-                let rule = &mut self.rules[at];
-                (rule.retention_s, rule.bytes_max, rule.edit_within_s) =
-                    (retention_s, bytes_max, edit_within_s);
-                rule.announces_erasures = announces_erasures;
-                rule.stores_qos0 = stores_qos0;
-                rule.user_bytes_per_day = user_bytes_per_day;
-                rule.restrictions = restrictions;
-            }
             (HistoryChange::Set { .. }, None) if self.rules.len() >= HISTORY_RULES_MAX => {
                 return Err(format!(
                     "the limit of {HISTORY_RULES_MAX} history rules is reached: remove one, or cover several filters with a wildcard"
@@ -197,28 +201,35 @@ impl HistoryRules {
                     bytes_max,
                     edit_within_s,
                     announces_erasures,
+                    has_chats,
                     stores_qos0,
                     user_bytes_per_day,
                     restrictions,
                     now_ms,
                 },
-                None,
+                known,
             ) => {
                 let filter = TopicFilter::try_from(filter)
                     .ok()
                     .filter(|it| !it.is_shared());
-                self.rules.push(HistoryRule {
-                    id: self.revision + 1,
+                let old = known.map(|at| &self.rules[at]);
+                let rule = HistoryRule {
+                    id: old.map_or(self.revision + 1, |it| it.id),
                     filter: filter.ok_or("a history rule needs a topic filter without $share")?,
                     retention_s,
                     bytes_max,
-                    created_ms: now_ms,
+                    created_ms: old.map_or(now_ms, |it| it.created_ms),
                     edit_within_s,
                     announces_erasures,
+                    has_chats,
                     stores_qos0,
                     user_bytes_per_day,
                     restrictions,
-                });
+                };
+                match known {
+                    Some(at) => self.rules[at] = rule,
+                    None => self.rules.push(rule),
+                }
             }
         }
         self.revision += 1;
@@ -235,6 +246,7 @@ impl Wire for HistoryRule {
         let restricts = !self.restrictions.is_empty();
         let flags = (u64::from(has_edits) * HAS_EDITS)
             | (u64::from(self.announces_erasures) * ANNOUNCES)
+            | (u64::from(self.has_chats) * HAS_CHATS)
             | (u64::from(self.stores_qos0) * STORES_QOS0)
             | (u64::from(restricts) * RESTRICTS)
             | (u64::from(has_quota) * HAS_QUOTA);
@@ -263,6 +275,7 @@ impl Wire for HistoryRule {
             filter,
             retention_s: retention & !FLAGS,
             announces_erasures: retention & ANNOUNCES != 0,
+            has_chats: retention & HAS_CHATS != 0,
             stores_qos0: retention & STORES_QOS0 != 0,
             edit_within_s: read_if(retention & HAS_EDITS != 0, buf, what)?.unwrap_or(0),
             bytes_max: read(buf, what)?,

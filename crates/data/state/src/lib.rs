@@ -45,10 +45,10 @@ pub use partition::chats::record::{
 };
 pub use record::{
     Archived, Basis, Binding, CertificateChain, CloseKind, Condition, ConnectionDetails,
-    ConnectionRecord, Cursor, Dedup, EncodedRecords, ErasedBy, Erasure, Erasures, Extensions,
-    Inflight, Laggard, LossRecord, LostTopic, NAME_DIGEST_CHARS, NOWHERE, ORIGINAL_ID_PROPERTY,
-    ORIGINAL_TOPIC_PROPERTY, Permit, Publish, PublishHead, PublishKey, Qos0Loss,
-    RECORDS_PER_BATCH_MAX, REPLAYED, Reach, Record, RecordFate, RecordedErasure, Replay,
+    ConnectionRecord, Cursor, Dedup, DelayedWill, EncodedRecords, ErasedBy, Erasure, Erasures,
+    Extensions, Inflight, Laggard, LossRecord, LostTopic, NAME_DIGEST_CHARS, NOWHERE,
+    ORIGINAL_ID_PROPERTY, ORIGINAL_TOPIC_PROPERTY, Permit, Publish, PublishHead, PublishKey,
+    Qos0Loss, RECORDS_PER_BATCH_MAX, REPLAYED, Reach, Record, RecordFate, RecordedErasure, Replay,
     ReplayChange, ReplayCursor, ReplayRecord, RuleSet, ScheduleLimits, ScheduleRecord,
     ScheduleSize, SessionProgress, ShareSession, Source, SourceKey, Stage, StoredReplays,
     StoredSubscription, StoredWill, encode_publish, name_digest, preview_properties, published_ms,

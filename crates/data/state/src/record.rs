@@ -52,7 +52,7 @@ pub use source::{
 };
 pub(crate) use subscription::put_subscription;
 pub use subscription::{Basis, StoredSubscription};
-pub use will::StoredWill;
+pub use will::{DelayedWill, StoredWill};
 
 use crate::{
     ClientId, Epoch, JoinId, NodeIncarnation, PartitionId, Position, TopicMembershipRecord,
@@ -83,6 +83,8 @@ pub enum CloseKind {
 pub enum Record {
     /// Publishes a message of the replicated class, or stores one of the direct class.
     Publish(Publish),
+    /// Waits in a session or an outbox. The leader that sends it turns it into a publish, or drops it.
+    DelayedWill(Box<DelayedWill>),
     /// Makes a connection of the sending node the client's current one.
     Attach {
         /// The Client Identifier of the session.
@@ -355,6 +357,16 @@ pub enum Record {
 }
 
 impl Record {
+    /// The message that the record publishes, at once or after a check.
+    #[must_use]
+    pub fn publish(&self) -> Option<&Publish> {
+        match self {
+            Self::Publish(publish) => Some(publish),
+            Self::DelayedWill(will) => Some(&will.publish),
+            _ => None,
+        }
+    }
+
     /// Whether the partition must decode the record to apply it. If so, its batch [has control](crate::partition::Append::has_control).
     #[must_use]
     pub fn must_read(&self) -> bool {

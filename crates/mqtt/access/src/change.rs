@@ -72,6 +72,13 @@ pub enum Change {
         /// The rules to remove. They are named, so that a late retry removes no newer rule.
         remove: Vec<RuleId>,
     },
+    /// Replaces an ACL rule, unless another change has removed it. Since data format 10.
+    ReplaceRule {
+        /// The number of the old rule.
+        id: RuleId,
+        /// The new rule.
+        rule: Rule,
+    },
     /// Removes an ACL rule. Removing it again also succeeds.
     RemoveRule {
         /// The number that the rule got when it was added.

@@ -13,10 +13,10 @@ use magpie_codec::QoS;
 
 use crate::own_rules::Operation;
 use crate::{
-    Action, Ban, BanTarget, Effect, KeyHash, Modes, Network, OwnRule, OwnRules, Period, Rule,
-    RuleId, Snapshot, Subject, Tables, User,
+    Action, Ban, BanTarget, Effect, KeyHash, Modes, Network, OwnRules, Period, Rule, RuleId,
+    Snapshot, Subject, Tables, User,
 };
-use rule_set::RuleSet;
+pub(crate) use rule_set::RuleSet;
 
 /// An immutable view of users, ACL rules and bans, shared by all connections of a node.
 #[derive(Debug, Default)]
@@ -260,20 +260,6 @@ impl Policy {
     #[must_use]
     pub fn denies_by_name(&self, subject: &Subject, filter: &str) -> bool {
         !subject.is_superuser && self.rules.denies_by_name(subject, filter)
-    }
-
-    /// Whether any rule allows the subject to publish, whatever the topic.
-    #[must_use]
-    pub fn may_publish_somewhere(&self, subject: &Subject) -> bool {
-        let allows = |rule: &OwnRule| {
-            rule.effect == Effect::Allow && rule.action.includes(rule.effect, Action::Publish)
-        };
-        let by_cluster = || self.rules.has_allow(subject, Action::Publish);
-        subject.is_superuser
-            || match &subject.own_rules {
-                None => self.is_open() || by_cluster(),
-                Some(own) => own.rules.iter().any(allows) || (!own.is_exhaustive && by_cluster()),
-            }
     }
 
     /// The rules of the cluster that decide whether a subject may perform an action on a topic or filter: those that deny it, or else

@@ -83,6 +83,41 @@ pub enum Who {
 }
 
 impl Rule {
+    /// The rule that closes a cluster with chats, in which only memberships are to grant access.
+    /// It allows no messages: a subscription to `$chats/#` only asks for a user's own notices.
+    #[must_use]
+    pub fn closing() -> Self {
+        Self {
+            effect: Effect::Allow,
+            action: Action::Subscribe,
+            who: Who::Everybody,
+            pattern: Pattern::try_from("$chats/#").expect("a fixed pattern"),
+        }
+    }
+
+    /// Returns a test of whether another rule names all clients and all topics that this one does.
+    /// It compares neither effects nor actions.
+    pub fn is_within(&self) -> impl Fn(&Self) -> bool + use<> {
+        // No rule has these names, so one that applies to them applies to all that they stand for.
+        let (user, client) = match &self.who {
+            Who::Everybody => (Some("\u{1}".to_owned()), "\u{2}".to_owned()),
+            Who::Anonymous => (None, "\u{2}".to_owned()),
+            Who::User(name) => (Some(name.clone()), "\u{2}".to_owned()),
+            Who::UserPrefix(prefix) => (Some(format!("{prefix}\u{1}")), "\u{2}".to_owned()),
+            Who::Client(id) => (Some("\u{1}".to_owned()), id.clone()),
+            Who::ClientPrefix(prefix) => (Some("\u{1}".to_owned()), format!("{prefix}\u{2}")),
+        };
+        let subject = Subject {
+            username: user.and_then(|it| it.try_into().ok()),
+            ..Subject::anonymous(client.try_into().unwrap_or_default())
+        };
+        let filter = self.pattern.filled(&subject);
+        move |wide| {
+            let covers = |filter: &String| wide.pattern.covers(filter, &subject);
+            wide.is_about(&subject) && filter.as_ref().is_some_and(covers)
+        }
+    }
+
     /// Whether the rule applies to this subject.
     pub(crate) fn is_about(&self, subject: &Subject) -> bool {
         match &self.who {
@@ -150,11 +185,23 @@ impl Action {
     ///
     /// Only an allow of `history` grants history: otherwise, enabling history would show removed members what they missed. A deny of
     /// subscribing denies it too.
-    pub(crate) fn includes(self, effect: Effect, asked: Self) -> bool {
+    #[must_use]
+    pub fn includes(self, effect: Effect, asked: Self) -> bool {
         match (self, asked) {
             (Self::All | Self::Subscribe, Self::History) => effect == Effect::Deny,
             _ => self == Self::All || self == asked,
         }
+    }
+}
+
+/// The form of a line in a file of rules.
+impl fmt::Display for Rule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} {} {} {}",
+            self.effect, self.action, self.who, self.pattern
+        )
     }
 }
 

@@ -105,6 +105,10 @@ impl Tables {
             }
             Change::AddRules { rules } => self.add_rules(&rules, touched).map(Changed::Rules),
             Change::ReplaceRules { rules, remove } => self.replace_rules(&rules, &remove, touched),
+            Change::ReplaceRule { id, .. } if !self.now.rules.contains_key(&id) => {
+                Ok(Changed::Absent)
+            }
+            Change::ReplaceRule { id, rule } => self.replace_rules(&[rule], &[id], touched),
             Change::RemoveRuleUnlessLast { id } if self.now.rules.keys().eq([&id]) => {
                 Err(Error::NoRules)
             }

@@ -38,7 +38,7 @@ pub use password_cache::PasswordCache;
 pub use publish_check::{CheckRequest, OnFailure, PublishCheck, PublishCheckConfig, Verdict};
 pub use refusal::Refusal;
 pub use scram::{METHOD as SCRAM_METHOD, Scram};
-pub use sso::{Operator, Provider, Sso, SsoConfig, SsoRefusal};
+pub use sso::{Misfit, Operator, Provider, Sso, SsoConfig, SsoRefusal};
 
 /// Why a node cannot authenticate as it is configured.
 #[derive(Debug, thiserror::Error)]

@@ -29,6 +29,10 @@ const DISCOVER_WITHIN: Duration = Duration::from_secs(3);
 /// The pause after a failure. Any request can trigger an attempt.
 const DISCOVER_AGAIN_AFTER: Duration = Duration::from_secs(10);
 const NAME_BYTES_MAX: usize = 256;
+/// The most claims and groups that a refusal names.
+const LISTED_MAX: usize = 32;
+/// The claims that name a token's application: in OpenID Connect, RFC 9068, Okta and Entra ID.
+const APPLICATION_CLAIMS: [&str; 4] = ["azp", "client_id", "cid", "appid"];
 
 /// The configured provider.
 #[derive(Debug)]
@@ -67,10 +71,23 @@ pub struct Operator {
 pub enum SsoRefusal {
     /// The token is invalid, for this reason.
     Token(&'static str),
-    /// The person of this name has no scope.
-    NoScope(String),
+    /// The token is valid, but its claims do not fit the settings.
+    Misfit(Box<Misfit>),
     /// The token cannot be checked at present, for this reason.
     Unavailable(String),
+}
+
+/// Why a valid token grants nothing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Misfit {
+    /// The person.
+    pub name: String,
+    /// Whether the token was issued to an application that may use the API.
+    pub is_for_us: bool,
+    /// The check that has failed.
+    pub why: &'static str,
+    /// What the token and the settings have, and the remedy.
+    pub details: String,
 }
 
 impl Sso {
@@ -197,7 +214,33 @@ fn operator(config: &SsoConfig, claims: &Claims) -> Result<Operator, SsoRefusal>
         .find_map(|it| claim(it)?.as_str().filter(|it| !it.is_empty()));
     let name = name.ok_or(SsoRefusal::Token("the token names nobody (sub)"))?;
     let name = name[..name.floor_char_boundary(NAME_BYTES_MAX)].to_owned();
-    let values = match claim(&config.scopes_claim) {
+    let misfit = |is_for_us, why, details| {
+        let name = name.clone();
+        SsoRefusal::Misfit(Box::new(Misfit {
+            name,
+            is_for_us,
+            why,
+            details,
+        }))
+    };
+    // A provider may add our audience to the tokens of its other applications.
+    let application = APPLICATION_CLAIMS
+        .iter()
+        .find_map(|it| Some((it, claims.get(*it)?)));
+    let mut accepted = config.client_id.iter().chain(&config.other_client_ids);
+    if let Some((claim, id)) = application.filter(|(_, id)| !accepted.any(|it| *id == it)) {
+        let ours = config.client_id.as_deref().unwrap_or_default();
+        let details = format!(
+            "its {claim} is {id}, and sso.client_id is {ours:?}. If that application may use the API, add it to sso.other_client_ids"
+        );
+        return Err(misfit(
+            false,
+            "the token was issued to another application",
+            details,
+        ));
+    }
+    let groups = claim(&config.scopes_claim);
+    let values = match groups {
         Some(Value::Array(values)) => Vec::from_iter(values.iter().filter_map(Value::as_str)),
         // RFC 8693 separates the values of this claim by spaces. Those of others can contain some.
         Some(Value::String(values)) if config.scopes_claim == "scope" => {
@@ -217,7 +260,21 @@ fn operator(config: &SsoConfig, claims: &Claims) -> Result<Operator, SsoRefusal>
         .chain(Scope::ALL)
         .find(is_granted)
     else {
-        return Err(SsoRefusal::NoScope(name));
+        let why = match groups {
+            None => "the token lacks the claim that sso.scopes_claim names",
+            Some(it) if *it == Value::Array(Vec::new()) => "the token lists no group",
+            Some(_) if values.is_empty() => {
+                "the claim that sso.scopes_claim names is neither a text nor a list of texts"
+            }
+            Some(_) => "the token has no group that sso.scopes lists",
+        };
+        let names = Vec::from_iter(claims.keys().take(LISTED_MAX));
+        let details = format!(
+            "its claim {:?} has the groups {:?}, and its claims are {names:?}",
+            config.scopes_claim,
+            &values[..values.len().min(LISTED_MAX)]
+        );
+        return Err(misfit(true, why, details));
     };
     let expires_s = claims.get("exp").and_then(Value::as_f64);
     Ok(Operator {

@@ -99,10 +99,6 @@ pub(crate) struct Established {
     asked_new: usize,
     /// How many subscriptions do not count against the limit.
     pub(crate) exempt_subscriptions: u32,
-    /// See [`Connection::reserve_history`](crate::Connection::reserve_history).
-    pub(crate) reserves_history: bool,
-    /// See [`Connection::reserve_chats`](crate::Connection::reserve_chats).
-    pub(crate) reserves_chats: bool,
     /// The client has asked for the notices of its user's chats.
     pub(crate) listens_to_chats: bool,
     /// Deliveries that wait for the window, oldest first, with their DUP flag: redeliveries from an earlier connection, and further copies of a message.
@@ -149,8 +145,6 @@ impl Established {
             asked: HashMap::new(),
             asked_new: 0,
             exempt_subscriptions: 0,
-            reserves_history: false,
-            reserves_chats: false,
             listens_to_chats: false,
             resends: VecDeque::new(),
             handshakes: None,

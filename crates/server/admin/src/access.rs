@@ -1,11 +1,12 @@
 //! Authentication for the API and the dashboard.
 //!
 //! A request carries the API token, an API key or a token of single sign-on as `Authorization: Bearer TOKEN`, or as the password of basic authentication, for which a browser can
-//! prompt. The dashboard prompts by itself, so its page is the body of the 401. Without a token, a listener on loopback needs no credential. A local
-//! browser reaches loopback on behalf of any page that it shows; the checks of `Host` and `Origin` keep such pages out.
+//! prompt. The dashboard prompts by itself, so its page is the body of the 401. A listener on loopback needs no credential until the cluster has
+//! one of the three. A local browser reaches loopback on behalf of any page that it shows; the checks of `Host` and `Origin` keep such pages out.
 
 mod credential;
 mod identity;
+pub(crate) mod local_token;
 pub(crate) mod sso;
 
 use std::net::IpAddr;
@@ -37,10 +38,20 @@ pub(crate) struct Access {
     pub(crate) tokens: Tokens,
     pub(crate) sso: Option<Arc<Sso>>,
     pub(crate) is_loopback: bool,
+    /// See [`local_token`].
+    pub(crate) local_token: Tokens,
+    /// See [`Config::trusts_loopback`](crate::Config::trusts_loopback).
+    pub(crate) trusts_loopback: bool,
+    /// See [`Identity::keys_guard_loopback`].
+    pub(crate) keys_guard_loopback: bool,
 }
 
 enum Refusal {
     Token,
+    /// The request has no credential, and the cluster has API keys or single sign-on.
+    Anonymous,
+    /// The request has no credential, and has passed a proxy.
+    Forwarded,
     UnknownKey,
     /// The name of the key.
     ExpiredKey(String),
@@ -57,6 +68,7 @@ pub(crate) async fn guard(State(access): State<Access>, request: Request, next: 
     let (mut head, body) = request.into_parts();
     let (path, headers) = (head.uri.path().to_owned(), &head.headers);
     let caller = head.extensions.get::<Caller>().cloned();
+    let keys_guard_loopback = access.keys_guard_loopback;
     let credential = Credential::new(access, &path, headers);
     let checked = match !head.method.is_safe() && is_from_another_site(headers) {
         true => Err(Refusal::OtherSite(format!(
@@ -71,11 +83,19 @@ pub(crate) async fn guard(State(access): State<Access>, request: Request, next: 
         Err(refusal) => {
             if let Some(caller) = caller {
                 caller.refused(refusal.why(), refusal.key_name(), &path);
+                if let Refusal::Sso(SsoRefusal::Misfit(it)) = &refusal {
+                    caller.explain(it.why, &it.name, &it.details);
+                }
             }
             return refusal.answer(&path, headers);
         }
     };
-    head.extensions.insert(Identity { key, caller, path });
+    head.extensions.insert(Identity {
+        key,
+        keys_guard_loopback,
+        caller,
+        path,
+    });
     head.extensions.insert(credential.clone());
     let response = next.run(Request::from_parts(head, body)).await;
     match response.body().size_hint().exact() {
@@ -89,13 +109,15 @@ impl Refusal {
     const fn why(&self) -> &'static str {
         match self {
             Self::Token => "no or wrong API token",
+            Self::Anonymous => "no credential",
+            Self::Forwarded => "a forwarded request without a credential",
             Self::UnknownKey => "unknown or revoked API key",
             Self::ExpiredKey(_) => "expired API key",
             Self::Unconfirmed => "API keys cannot be checked without the control group",
             Self::OtherSite(_) => "another site's page",
             Self::Closed => "no API token is set",
             Self::Sso(SsoRefusal::Token(why)) => why,
-            Self::Sso(SsoRefusal::NoScope(_)) => "sso.scopes gives the person no scope",
+            Self::Sso(SsoRefusal::Misfit(it)) => it.why,
             Self::Sso(SsoRefusal::Unavailable(_)) => {
                 "the provider of single sign-on is unavailable"
             }
@@ -104,7 +126,8 @@ impl Refusal {
 
     fn key_name(&self) -> Option<&str> {
         match self {
-            Self::ExpiredKey(name) | Self::Sso(SsoRefusal::NoScope(name)) => Some(name),
+            Self::ExpiredKey(name) => Some(name),
+            Self::Sso(SsoRefusal::Misfit(it)) => Some(&it.name),
             _ => None,
         }
     }
@@ -139,6 +162,15 @@ impl From<Refusal> for ApiError {
                 StatusCode::UNAUTHORIZED,
                 "the API token is missing or wrong: send \"Authorization: Bearer TOKEN\"",
             ),
+            Refusal::Anonymous => Self::new(
+                StatusCode::UNAUTHORIZED,
+                "the cluster has API keys or single sign-on, so a request needs a credential: send \"Authorization: Bearer KEY\". \
+                 magpie ctl takes it from --token-file or MAGPIE_API_TOKEN, and on Linux needs none as the node's user or as root",
+            ),
+            Refusal::Forwarded => Self::new(
+                StatusCode::UNAUTHORIZED,
+                "a request through a proxy needs a credential: run `magpie ctl api-key add` on the node's machine, and send \"Authorization: Bearer KEY\"",
+            ),
             Refusal::UnknownKey => Self::new(
                 StatusCode::UNAUTHORIZED,
                 "the API key is unknown or revoked: `magpie ctl api-key add` makes a new one",
@@ -160,10 +192,14 @@ impl From<Refusal> for ApiError {
                 StatusCode::UNAUTHORIZED,
                 format!("the token of single sign-on is refused: {why}"),
             ),
-            Refusal::Sso(SsoRefusal::NoScope(name)) => Self::new(
-                StatusCode::FORBIDDEN,
+            Refusal::Sso(SsoRefusal::Misfit(it)) => Self::new(
+                match it.is_for_us {
+                    true => StatusCode::FORBIDDEN,
+                    false => StatusCode::UNAUTHORIZED,
+                },
                 format!(
-                    "{name:?} has signed in, but is in no group that sso.scopes lists; check that the token has the claim in sso.scopes_claim (by default groups), with exactly those names"
+                    "{:?} has used single sign-on, but {}: {}",
+                    it.name, it.why, it.details
                 ),
             ),
             Refusal::Sso(SsoRefusal::Unavailable(why)) => Self::unavailable(&format!(

@@ -42,7 +42,7 @@ pub(crate) use memory::of_memory;
 pub(crate) use resources::resource_of;
 pub use settings::export_digest;
 pub(crate) use settings::{of_files, of_settings};
-pub(crate) use sinks::of_sinks;
+pub(crate) use sinks::{missing_source, of_sinks};
 pub(crate) use slow::of_slow_node;
 pub(crate) use time::of_time;
 

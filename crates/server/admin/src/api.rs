@@ -16,6 +16,7 @@ pub mod bans;
 pub mod chats;
 pub mod clients;
 pub mod configuration;
+pub mod confirmation;
 pub mod connections;
 pub mod devices;
 pub mod disconnects;

@@ -26,7 +26,21 @@ impl Caller {
     }
 
     pub(crate) fn refused(&self, why: &'static str, key: Option<&str>, path: &str) {
-        self.audit.refused(&Refusal {
+        self.audit.refused(&self.refusal(why, key, path));
+    }
+
+    /// Logs what an operator needs to correct the cause of a refusal.
+    pub(crate) fn explain(&self, why: &'static str, user: &str, details: &str) {
+        self.audit.notice(&self.refusal(why, Some(user), details));
+    }
+
+    const fn refusal<'a>(
+        &self,
+        why: &'static str,
+        key: Option<&'a str>,
+        path: &'a str,
+    ) -> Refusal<'a> {
+        Refusal {
             what: What::Api,
             why,
             client: "",
@@ -35,6 +49,6 @@ impl Caller {
             listener: None,
             topic: Some(path),
             certificate: None,
-        });
+        }
     }
 }

@@ -20,6 +20,8 @@ pub struct Config {
     pub listen: SocketAddr,
     /// The API tokens. Without one, a listener that is not on loopback serves only health checks, metrics, and requests with an API key.
     pub tokens: Tokens,
+    /// Whether a listener on loopback needs no credential, although there are API keys or single sign-on.
+    pub trusts_loopback: bool,
     /// Resource limits.
     pub limits: Limits,
     /// The provider of single sign-on, if any.
@@ -75,7 +77,9 @@ impl Tokens {
         *self.0.write() = trimmed.collect();
     }
 
-    pub(crate) fn is_set(&self) -> bool {
+    /// Whether there is a token.
+    #[must_use]
+    pub fn is_set(&self) -> bool {
         !self.0.read().is_empty()
     }
 

@@ -33,6 +33,7 @@ mod settings_catalog;
 mod state;
 mod traffic;
 
+pub use access::local_token::local_token;
 pub use alarms::export_digest;
 pub use config::{Config, Limits, Tokens};
 pub use metrics::{Metrics, MetricsError};

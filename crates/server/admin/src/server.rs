@@ -37,7 +37,7 @@ use crate::connections::{self, Connection, Connections};
 use crate::error::ApiError;
 use crate::reload::ReloadRequest;
 use crate::state::{SharedState, State};
-use crate::{Config, Metrics, api, background, dashboard, health, memory, peer_service};
+use crate::{Config, Metrics, Tokens, api, background, dashboard, health, memory, peer_service};
 
 /// The largest request body, unless a route sets its own limit.
 const BODY_BYTES_MAX: usize = 64 << 10;
@@ -92,9 +92,22 @@ impl Server {
         let sso = Sso::new(&config.sso).map(Arc::new);
         let stop = CancellationToken::new();
         let connections = Connections::new(config.limits.max_connections);
+        let has_loopback = once(address)
+            .chain(https_address)
+            .any(|it| it.ip().is_loopback());
+        let is_always_guarded = config.tokens.is_set() || sso.is_some();
         for ((socket, address), https) in once((plain, None)).chain(secure.map(|it| (it, https))) {
+            let access = Access {
+                state: Arc::clone(&state),
+                tokens: config.tokens.clone(),
+                sso: sso.clone(),
+                is_loopback: address.ip().is_loopback(),
+                local_token: offer_local_token(&config, address, &stop),
+                trusts_loopback: config.trusts_loopback,
+                keys_guard_loopback: has_loopback && !is_always_guarded && !config.trusts_loopback,
+            };
             let listener = Listener {
-                router: router(Arc::clone(&state), &config, sso.clone(), address),
+                router: router(access, &config),
                 https,
                 trusted_proxies: config.limits.trusted_proxies.as_slice().into(),
                 header_timeout: config.limits.header_timeout,
@@ -196,19 +209,25 @@ impl Drop for Server {
     }
 }
 
-/// Everything that the listener at `address` serves.
-fn router(
-    state: SharedState,
-    config: &Config,
-    sso: Option<Arc<Sso>>,
-    address: SocketAddr,
-) -> Router {
-    let access = Access {
-        state: Arc::clone(&state),
-        tokens: config.tokens.clone(),
-        sso,
-        is_loopback: address.ip().is_loopback(),
-    };
+/// Lets the node's own user in without a credential, unless there is an API token.
+fn offer_local_token(config: &Config, address: SocketAddr, stop: &CancellationToken) -> Tokens {
+    if config.tokens.is_set() || !address.ip().is_loopback() {
+        return Tokens::default();
+    }
+    match access::local_token::offer(address) {
+        Ok((token, serving)) => {
+            tokio::spawn(stop.clone().run_until_cancelled_owned(serving));
+            return token;
+        }
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
+        Err(error) => warn!(%error, "magpie ctl needs an API key here, once the cluster has one"),
+    }
+    Tokens::default()
+}
+
+/// Everything that one listener serves.
+fn router(access: Access, config: &Config) -> Router {
+    let state = Arc::clone(&access.state);
     let open = Router::new()
         .route("/livez", get(health::livez))
         .route("/readyz", get(health::readyz))

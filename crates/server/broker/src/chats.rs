@@ -65,7 +65,8 @@ impl Chats {
             let error = "the node is waiting for the cluster's settings: try again";
             return Err(Failure::new(Code::Unavailable, error));
         }
-        let error = "chats are not enabled: run magpie ctl settings set cluster.chats true";
+        let error =
+            "chats are not enabled: run magpie ctl history set FILTER --for DURATION --chats";
         Err(Failure::new(Code::NotEnabled, error))
     }
 }

@@ -35,6 +35,7 @@ mod task;
 mod unavailable;
 mod watched_filters;
 
+pub use auth::reserved_topics::{is_request, is_reserved};
 pub use config::{
     Config, ConnectionConfig, HistoryConfig, ListenerFiles, NamedListener, SysTopicsConfig,
 };

@@ -118,7 +118,12 @@ impl<T: DeserializeOwned> Call<T> {
     pub fn exchange(self, body: &[u8]) -> Attempt<Vec<u8>> {
         let node = &self.node;
         let url = node.url(&self.path);
-        let mut request = request(self.method, &url, node.token.as_deref(), body.to_vec());
+        let mut request = request(
+            self.method,
+            &url,
+            node.credential().as_deref(),
+            body.to_vec(),
+        );
         if let Ok(request) = &mut request {
             let binary = HeaderValue::from_static("application/octet-stream");
             request.headers_mut().insert(CONTENT_TYPE, binary);
@@ -156,7 +161,8 @@ impl<T: DeserializeOwned> Call<T> {
     /// A change follows no redirect: that would turn it into a `GET`, whose success would pass for
     /// that of the change.
     pub(crate) fn response(&self) -> anyhow::Result<Response> {
-        let token = self.node.token.as_deref();
+        let credential = self.node.credential();
+        let token = credential.as_deref();
         if self.method == Method::GET {
             return self.node.fetch(&self.path, token);
         }

@@ -22,6 +22,7 @@ use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION, USER_
 use hyper::{Method, Request, Uri};
 use hyper_util::client::legacy::connect::HttpInfo;
 use magpie_admin::api::ErrorBody;
+use magpie_admin::api::confirmation::UNCONFIRMED;
 use rustls::RootCertStore;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -61,6 +62,13 @@ pub struct HttpArgs {
     cafile: Option<PathBuf>,
 }
 
+/// The error of a request that the node carries out only with a confirmation.
+#[derive(Debug)]
+pub struct Unconfirmed {
+    /// What the request would cause.
+    pub risk: String,
+}
+
 /// A health check of a node.
 #[derive(Clone, Copy)]
 #[expect(missing_docs, reason = "the variants are named after their paths")]
@@ -82,6 +90,12 @@ pub struct NodeHttp {
     transport: Transport,
     /// How long it waits for an answer.
     timeout: Duration,
+}
+
+impl std::fmt::Display for Unconfirmed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}{UNCONFIRMED}", self.risk)
+    }
 }
 
 impl HttpArgs {
@@ -270,6 +284,16 @@ impl NodeHttp {
         if self.is_https { "https" } else { "http" }
     }
 
+    /// The user's token, or else the one that a node on this machine gives its own user.
+    fn credential(&self) -> Option<String> {
+        let local = || {
+            self.login
+                .is_empty()
+                .then(|| magpie_admin::local_token(&self.address))?
+        };
+        self.token.clone().or_else(local)
+    }
+
     fn has_key(&self) -> bool {
         let token = self.token.as_deref().unwrap_or_default();
         magpie_access::ApiKey::is_secret(token.as_bytes())
@@ -289,10 +313,19 @@ impl NodeHttp {
         let body = json::<ErrorBody>(response);
         let sentence = body.map_or_else(|_| format!("answered {status}"), |body| body.error);
         match status.as_u16() {
-            401 if !self.has_key() && !sentence.contains("single sign-on") => bail!(
-                "{}: the API token is missing or wrong: use --token-file or MAGPIE_API_TOKEN",
-                self.address
-            ),
+            409 if let Some(risk) = sentence.strip_suffix(UNCONFIRMED) => bail!(Unconfirmed {
+                risk: risk.to_owned()
+            }),
+            401 if !self.has_key()
+                && !["single sign-on", "proxy"]
+                    .iter()
+                    .any(|it| sentence.contains(it)) =>
+            {
+                bail!(
+                    "{}: the API token is missing or wrong: use --token-file or MAGPIE_API_TOKEN",
+                    self.address
+                )
+            }
             _ => bail!("{}: {sentence}", self.address),
         }
     }

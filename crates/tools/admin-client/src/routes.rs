@@ -4,6 +4,7 @@
 
 use hyper::Method;
 use magpie_access::{API_KEYS_MAX, Limits, Rule};
+use magpie_admin::api::confirmation::Confirmation;
 use magpie_admin::api::memberships::{MEMBERSHIPS_MAX, MembershipChanges, MembershipReport};
 use magpie_admin::api::page::Page;
 use magpie_admin::api::target::{Target, Targets};
@@ -95,12 +96,13 @@ routes! {
         => erasure_record::ErasureRecord;
     fn receivers() = GET "/receivers", query: receivers::Params => Value;
     fn history_rules() = GET "/history-rules" => history_rules::HistoryRuleList;
-    fn set_history_rule(filter) = PUT "/history-rules/{filter}", body: history_rules::HistoryLimits
+    fn set_history_rule(filter) = PUT "/history-rules/{filter}", query: history_rules::SetParams,
+        body: history_rules::HistoryLimits
         => history_rules::HistoryRule;
-    fn remove_history_rule(filter) = DELETE "/history-rules/{filter}" => ();
+    fn remove_history_rule(filter) = DELETE "/history-rules/{filter}", query: Confirmation => ();
     fn sinks() = GET "/sinks" => sinks::SinkList;
     fn add_sink(name) = POST "/sinks/{name}", body: sinks::SinkSettings => sinks::Sink;
-    fn set_sink(name) = PUT "/sinks/{name}", body: sinks::SinkSettings => sinks::Sink;
+    fn set_sink(name) = PUT "/sinks/{name}", query: Confirmation, body: sinks::SinkSettings => sinks::Sink;
     fn pause_sink(name) = POST "/sinks/{name}/pause" => ();
     fn resume_sink(name) = POST "/sinks/{name}/resume" => ();
     fn skip_message(name) = POST "/sinks/{name}/skip", body: sinks::Skip => ();
@@ -151,7 +153,7 @@ routes! {
     fn remove_ban(target) = DELETE "/bans/{target}" => ();
     fn api_keys() = GET "/api-keys", query: Page<API_KEYS_MAX> => Value;
     fn add_api_key() = POST "/api-keys", body: api_keys::NewApiKey => Value;
-    fn remove_api_key(name) = DELETE "/api-keys/{name}" => ();
+    fn remove_api_key(name) = DELETE "/api-keys/{name}", query: Confirmation => ();
     fn whoami() = GET "/whoami" => Value;
     fn preview_ban(target) = GET "/bans/{target}/preview" => disconnects::DisconnectPreview;
     fn preview_user_removal(name) = GET "/users/{name}/removal/preview"

@@ -278,9 +278,12 @@ impl Subscriber<'_> {
         if self.filters.is_empty() {
             return Ok(());
         }
+        // The next run would take the values that are queued until then for retained ones.
+        let queues = self.args.connect.disable_clean_session && self.args.qos > QoS::AtMostOnce;
         let options = SubscriptionOptions {
             qos: self.args.qos,
-            retain_as_published: self.args.retain_as_published,
+            retain_as_published: self.args.retain_as_published
+                || (self.selection.needs_retain_as_published() && !queues),
             retain_handling: if self.selection.wants_retained() {
                 RetainHandling::Send
             } else {

@@ -108,6 +108,8 @@ fn new_header(partitions: u16) -> io::Result<Header> {
         base: None,
         per_partition: true,
         is_import: true,
+        id: None,
+        why_full: None,
         part: None,
     })
 }
@@ -124,6 +126,11 @@ fn new_control(cluster: ClusterId, settings: Settings, rules: &[Rule]) -> Contro
     control.apply(FLOOR, &form.encode());
     for rule in rules {
         control.apply(FLOOR, &ControlCommand::History(rule.creation()).encode());
+    }
+    if rules.iter().any(|it| it.limits.has_chats) {
+        let rule = magpie_access::Rule::closing();
+        let closing = ControlCommand::Access(magpie_access::Change::AddRule { rule });
+        control.apply(FLOOR, &closing.encode());
     }
     control
 }

@@ -5,6 +5,7 @@ mod fields;
 
 use std::borrow::Cow;
 
+use crate::rules::QUOTA_OF_CHATS;
 use magpie_codec::{
     ERASED_PROPERTY, ID_PROPERTY, MENTION_PROPERTY, MENTIONS_MAX, MessageProperties,
     QUIET_PROPERTY, QoS, SENDER_PROPERTY, TIME_PROPERTY, Text, TopicFilter, TopicName,
@@ -118,18 +119,32 @@ fn rule(fields: &mut Fields<'_>) -> Parsed<HistoryRule> {
     let seconds = |min| move |it: Value<'_>| it.number(min..=HistoryRule::PERIOD_S_MAX);
     let budget = |it: Value<'_>| it.number(HistoryRule::BUDGETS);
     let quota = |it: Value<'_>| it.number(0..=0).or_else(|_| it.number(HistoryRule::QUOTAS));
+    let has_chats = fields.optional("chats", Value::flag)? == Some(true);
+    let (window_s, no_quota) = match has_chats {
+        true => (HistoryRule::CHAT_EDIT_WINDOW_S, QUOTA_OF_CHATS),
+        false => (0, 0),
+    };
     Ok(HistoryRule {
+        has_chats,
         id: 0,
         created_ms: 0,
         filter: fields.required("filter", |it| HistoryRule::parse_filter(&it.word()?))?,
         retention_s: fields.required("for_s", seconds(1))?,
         bytes_max: fields.optional("bytes_max", budget)?.unwrap_or(0),
-        edit_within_s: fields.optional("edit_within_s", seconds(0))?.unwrap_or(0),
-        announces_erasures: fields.optional("announce_erasures", Value::flag)? == Some(true),
+        edit_within_s: fields
+            .optional("edit_within_s", seconds(0))?
+            .unwrap_or(window_s),
+        announces_erasures: fields
+            .optional("announce_erasures", Value::flag)?
+            .unwrap_or(has_chats),
         stores_qos0: fields.optional("qos0", Value::flag)? == Some(true),
-        user_bytes_per_day: fields.optional("user_bytes_per_day", quota)?.unwrap_or(0),
+        user_bytes_per_day: fields
+            .optional("user_bytes_per_day", quota)?
+            .unwrap_or(no_quota),
         restrictions: Restrictions {
-            only_stored: fields.optional("only_stored", Value::flag)? == Some(true),
+            only_stored: fields
+                .optional("only_stored", Value::flag)?
+                .unwrap_or(has_chats),
             expiry_intervals_s: fields
                 .optional("expiry_intervals_s", intervals)?
                 .unwrap_or_default(),

@@ -13,6 +13,9 @@ use crate::record::Draft;
 /// The log index at which the rules begin. All messages are above it.
 pub(crate) const FLOOR: u64 = 1;
 
+/// Stands for the default quota of chats until the budget is settled.
+pub(crate) const QUOTA_OF_CHATS: u64 = u64::MAX;
+
 /// A piece becomes a file, and files expire whole. So it takes at most this part of the rule's
 /// period and budget, as in a running cluster.
 const PIECE_PARTS: u64 = 8;
@@ -194,6 +197,9 @@ impl Rule {
             findings.conflict(self.origin, cause);
         }
         self.limits.bytes_max = bytes_max;
+        if self.limits.user_bytes_per_day == QUOTA_OF_CHATS {
+            self.limits.user_bytes_per_day = self.limits.chat_quota(self.series.len() as u16);
+        }
         RuleReport {
             filter: self.limits.filter.to_string(),
             messages: 0,

@@ -258,6 +258,22 @@ def test_a_rule_is_edited_in_one_request_and_never_doubled(page: Page, node: Nod
     assert own() == [(theirs["id"], "theirs")]
 
 
+def test_an_open_form_brings_back_nothing_that_was_removed(page: Page, node: Node) -> None:
+    for view, button, route, body, refusal in [
+        ("bans", "Edit the ban of user:gone", "/bans/user:gone", {}, "has been lifted"),
+        ("history", "Edit gone", "/history-rules/gone", {"for_s": 3600}, "has been removed"),
+    ]:
+        node.api.call("PUT", route, body)
+        page.open(view)
+        page.reload()
+        page.press(button)
+        node.api.call("DELETE", route, status=204)
+        page.press("Save")
+        page.see(refusal)
+        answer(page, "Cancel")
+        node.api.call("DELETE", route, status=404)
+
+
 def test_the_credentials_of_a_sink_are_removed_and_reach_no_new_address_unasked(page: Page, node: Node) -> None:
     def stored() -> tuple[int, list[str]]:
         [sink] = [it for it in node.api.get("/sinks")["sinks"] if it["name"] == "hook"]

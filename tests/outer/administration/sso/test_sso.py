@@ -107,10 +107,11 @@ def test_a_person_with_the_scope_read_can_change_nothing(page, cluster, node):
 
 def test_a_person_without_a_mapped_group_is_refused(page, cluster):
     sign_on(page, "carol")
-    page.see('"carol@example.com" has signed in, but')
+    page.see('"carol@example.com" has used single sign-on, but')
+    page.see('"sales"')
     page.see("sso.scopes")
     assert kept_token(page) is None and page.count("nav a") == 0
-    await_audit(cluster, event="refused", user="carol@example.com", why="sso.scopes gives the person no scope")
+    await_audit(cluster, event="refused", user="carol@example.com", why="the token has no group that sso.scopes lists")
 
 
 def test_the_login_explains_that_the_page_needs_https(page):

@@ -13,7 +13,6 @@ NOW = datetime.now(UTC)
 DAY = timedelta(days=1)
 # CAs share few serial numbers, so that a list of the wrong CA would name a certificate. 128 and 256 have bytes of zero.
 SERIALS = [1, 2, 128, 256, 1 << 150]
-ROOT_SERIAL = 77
 HOLD, RELEASE = x509.ReasonFlags.certificate_hold, x509.ReasonFlags.remove_from_crl
 REASONS = [None, x509.ReasonFlags.key_compromise, x509.ReasonFlags.superseded, HOLD, HOLD]
 ANYWHERE = [x509.DistributionPoint([x509.UniformResourceIdentifier("urn:lists")], None, None, None)]
@@ -52,8 +51,8 @@ def name(text: str, kind: _ASN1Type = _ASN1Type.UTF8String) -> x509.Name:
 
 
 def hierarchy(rng: random.Random) -> tuple[list[Holder], list[Holder]]:
-    """Returns CAs, of which many have the same name, and their devices."""
-    cas = [Holder(rng.choice(["Root CA", "Root CA", "Other Root"]), None, ROOT_SERIAL, is_ca=True) for _ in range(rng.randint(1, 2))]
+    """Returns CAs, of which many have the same name, and their devices. A device may have the serial number of its root."""
+    cas = [Holder(rng.choice(["Root CA", "Root CA", "Other Root"]), None, rng.choice(SERIALS), is_ca=True) for _ in range(rng.randint(1, 2))]
     devices = []
     # The loop also visits the CAs that it adds.
     for ca in cas:
@@ -64,6 +63,12 @@ def hierarchy(rng: random.Random) -> tuple[list[Holder], list[Holder]]:
             else:
                 devices.append(Holder(f"meter-{len(devices)}", ca, serial, is_ca=False))
     return cas, devices
+
+
+def pinned(rng: random.Random) -> tuple[Holder, Holder]:
+    """Returns a device with a self-signed certificate, and one whose certificate it has signed."""
+    device = Holder("pinned", None, rng.choice(SERIALS), is_ca=False)
+    return device, Holder("forged", device, rng.choice(SERIALS), is_ca=False)
 
 
 def lists(rng: random.Random, ca: Holder) -> list[bytes]:

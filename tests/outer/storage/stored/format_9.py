@@ -309,6 +309,8 @@ def check_timeline(node: Node, part: str, is_restored: bool, ids: list[str], cur
 def check_forged_edit(node: Node, part: str, original: str, edit: str) -> None:
     found = [(it["id"], it["sender"], it["payload"]) for it in history(node.api, f"plain/{part}")]
     check(found == [(original, "ann", "original"), (edit, "mallory", "forged")], f"the topic with the forged edit has {found}")
+    forged = history(node.api, f"plain/{part}")[-1]
+    check(original not in json.dumps(forged), f"history still has the claim of the forged edit: {forged}")
 
 
 def check_gap(node: Node, part: str, ids: list[str]) -> None:

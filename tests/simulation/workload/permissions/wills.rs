@@ -37,14 +37,16 @@ enum Case {
     BannedWithStatus,
     /// A membership allows a status topic.
     BannedWithStatusGroup,
+    /// Each of its connections has retained a status in a topic of its own.
+    BannedWhileOnline,
     /// Its tokens are revoked.
     LoggedOut,
     /// The same, and its token allows a status topic.
     LoggedOutWithStatus,
 }
 
-/// Each with whether its wills are published.
-const CASES: [(Case, bool); 11] = [
+/// Each with whether its will without a delay is published. One with a delay needs all permissions.
+const CASES: [(Case, bool); 12] = [
     (Case::Unchanged, true),
     (Case::Removed, false),
     (Case::ReadOnly, false),
@@ -54,9 +56,11 @@ const CASES: [(Case, bool); 11] = [
     (Case::BannedGuest, false),
     (Case::BannedWithStatus, true),
     (Case::BannedWithStatusGroup, true),
+    (Case::BannedWhileOnline, true),
     (Case::LoggedOut, false),
     (Case::LoggedOutWithStatus, true),
 ];
+const ONLINE: &str = "online";
 const DELAYS_S: [u32; 2] = [0, Profile::LASTING_S];
 
 pub(super) async fn revoke(world: &World, downtime: Duration) -> anyhow::Result<()> {
@@ -91,15 +95,23 @@ pub(super) async fn revoke(world: &World, downtime: Duration) -> anyhow::Result<
 
 async fn expect_permitted(mut listener: Canary) -> anyhow::Result<()> {
     let permitted = CASES.into_iter().filter(|it| it.1);
-    let wills = permitted.flat_map(|(case, _)| DELAYS_S.map(|it| case.payload(it)));
-    let mut missing = BTreeSet::from_iter(wills);
+    let mut missing = BTreeSet::from_iter(permitted.map(|(case, _)| case.payload(0)));
+    let clearing = format!(
+        "the clearing of {}",
+        Case::BannedWhileOnline.will_topic(DELAYS_S[1])
+    );
+    missing.extend([Case::Unchanged.payload(DELAYS_S[1]), clearing]);
     let mut deadline = Instant::now() + PUBLISHED_WITHIN;
     while let Some(packet) = listener.receive(deadline).await? {
         let Packet::Publish(will) = packet else {
             continue;
         };
-        let will = str::from_utf8(&will.payload)?;
-        ensure!(missing.remove(will), "{will} was published");
+        let will = match str::from_utf8(&will.payload)? {
+            ONLINE => continue,
+            "" => format!("the clearing of {}", will.topic.context("a topic")?),
+            text => text.to_owned(),
+        };
+        ensure!(missing.remove(&will), "{will} was published");
         if missing.is_empty() {
             deadline = Instant::now() + AFTERMATH;
         }
@@ -134,21 +146,32 @@ impl Case {
             claims["acl"] = json!([{"topic": self.topic()}]);
         }
         let will = Will {
-            topic: self.topic().try_into().expect("a topic"),
+            topic: self.will_topic(delay_s).try_into().expect("a topic"),
             payload: self.payload(delay_s).into(),
             qos: QoS::AtLeastOnce,
-            retain: matches!(self, Self::BannedRetaining | Self::BannedWithStatusGroup),
+            retain: matches!(
+                self,
+                Self::BannedRetaining | Self::BannedWithStatusGroup | Self::BannedWhileOnline
+            ),
             delay_interval_s: delay_s,
             properties: None,
         };
-        Canary::open(node, &self.payload(delay_s), claims, |connect| {
+        let mut device = Canary::open(node, &self.payload(delay_s), claims, |connect| {
             connect.will = Some(Box::new(will));
             connect
                 .properties
                 .get_or_insert_default()
                 .session_expiry_interval_s = delay_s;
         })
-        .await
+        .await?;
+        if self == Self::BannedWhileOnline {
+            let topic = self.will_topic(delay_s);
+            let ack = device
+                .try_publish(&topic, ONLINE, |it| it.retain = true)
+                .await?;
+            ensure!(!ack.reason.is_error(), "a status gets {ack:?}");
+        }
+        Ok(device)
     }
 
     async fn revoke(self, world: &World) -> Option<Request> {
@@ -169,6 +192,7 @@ impl Case {
             | Self::BannedRetaining
             | Self::BannedGuest
             | Self::BannedWithStatus
+            | Self::BannedWhileOnline
             | Self::BannedWithStatusGroup => (
                 ban("PUT").with(json!({})),
                 Some(ban("DELETE").accepting(&[404])),
@@ -181,7 +205,10 @@ impl Case {
     const fn is_member(self) -> bool {
         !matches!(
             self,
-            Self::BannedGuest | Self::BannedWithStatus | Self::LoggedOutWithStatus
+            Self::BannedGuest
+                | Self::BannedWithStatus
+                | Self::BannedWhileOnline
+                | Self::LoggedOutWithStatus
         )
     }
 
@@ -193,8 +220,13 @@ impl Case {
         match self {
             Self::BannedWithStatus | Self::LoggedOutWithStatus => topic("wills/status"),
             Self::BannedWithStatusGroup => topic("wills/followed"),
+            Self::BannedWhileOnline => topic("wills/own/+"),
             _ => topic("wills/group"),
         }
+    }
+
+    fn will_topic(self, delay_s: u32) -> String {
+        self.topic().replace('+', &delay_s.to_string())
     }
 
     fn payload(self, delay_s: u32) -> String {

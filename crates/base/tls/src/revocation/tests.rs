@@ -37,6 +37,7 @@ impl Ca {
         let device = params.signed_by(&KeyPair::generate().unwrap(), &self.0);
         let presented = Vec::from_iter(presented.iter().map(|it| it.0.der().clone()));
         cas.verify(device.unwrap().der(), &presented, UnixTime::now())
+            .ok()
     }
 
     fn list(&self, serials: &[u64], until_year: i32) -> rcgen::CertificateRevocationList {

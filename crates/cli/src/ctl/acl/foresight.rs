@@ -132,7 +132,7 @@ impl Foresight {
         }
         text += &match self.preview.losing {
             0 => format!(
-                "None of {} connected clients loses its connection, or all permission to publish.\n",
+                "None of {} connected clients loses its connection, a subscription, or a topic to publish to.\n",
                 self.preview.connected
             ),
             losing => format!(

@@ -36,6 +36,9 @@ const WILL_NOTE: &str = "The topic of a will is checked at CONNECT here, not whe
 const REDUNDANT_NOTE: &str = "A deny rule that is left out does not restrict rules that are added later, or the rules in a token. Import all lists of \
                               rules together, from one file.";
 
+const CLOSING_NOTE: &str = "A cluster without rules allows everything. So the import adds `allow subscribe everybody $chats/#`, which grants no \
+                            messages.";
+
 /// The arguments of `ctl acl import`.
 #[derive(Args, Debug)]
 pub(super) struct ImportArgs {
@@ -89,20 +92,25 @@ impl ImportArgs {
         let mut imported = read(&text, self.from).with_context(|| file.clone())?;
         let existing = capacity::existing(node)?;
         precedence::resolve(&mut imported, &existing);
-        let rules = imported.rules();
+        let mut rules = imported.rules();
+        let mut notes = imported.notes();
+        if rules.is_empty() && existing.is_empty() && imported.has_redundant() {
+            rules.push(Rule::closing());
+            notes.push(CLOSING_NOTE);
+        }
         capacity::check(&existing, &rules).with_context(|| file.clone())?;
         let change = foresight::addition(&rules);
-        let mut report = json!({ "lines": imported.lines, "notes": imported.notes() });
+        let mut report = json!({ "lines": imported.lines, "notes": notes });
         match (json, self.care.dry_run) {
             (true, true) => {
                 report["foresight"] = foresight::foresee(node, &change)?;
                 println!("{report:#}");
             }
-            (false, true) => print!("{}", imported.report()),
-            (false, false) => eprint!("{}", imported.report()),
+            (false, true) => print!("{}", imported.report(&notes)),
+            (false, false) => eprint!("{}", imported.report(&notes)),
             (true, false) => {}
         }
-        if rules.is_empty() && !imported.lines.iter().any(|line| line.is_redundant) {
+        if rules.is_empty() && !imported.has_redundant() {
             bail!("{file} has no rule that can be imported");
         }
         if json && self.care.dry_run {
@@ -126,6 +134,12 @@ fn read(text: &str, dialect: Option<Dialect>) -> anyhow::Result<Imported> {
     let imported = if acl_conf::is_one(text) {
         acl_conf::read(text)?
     } else if let Some(documents) = json_documents(text)? {
+        if import::dynamic_security_clients(&documents).is_some() {
+            bail!(
+                "this is Mosquitto's dynamic-security.json, whose roles and groups cannot be imported: write their permissions with `magpie \
+                 ctl acl add`. `magpie ctl user import` imports its users"
+            );
+        }
         emqx::from_json(&documents)?
     } else if let Some(rows) = rows::from_csv(text, emqx::HEADER, &emqx::SUBJECT)? {
         emqx::from_csv(rows)?
@@ -181,19 +195,22 @@ impl Imported {
         self.lines.iter().filter(differs).count()
     }
 
+    fn has_redundant(&self) -> bool {
+        self.lines.iter().any(|line| line.is_redundant)
+    }
+
     fn notes(&self) -> Vec<&'static str> {
-        let has_redundant = self.lines.iter().any(|line| line.is_redundant);
-        let redundant = has_redundant.then_some(REDUNDANT_NOTE).into_iter();
+        let redundant = self.has_redundant().then_some(REDUNDANT_NOTE).into_iter();
         let notes = redundant.chain(self.notes.iter().copied());
         notes.chain([WILL_NOTE]).collect()
     }
 
-    fn report(&self) -> String {
+    fn report(&self, notes: &[&str]) -> String {
         let mut text = String::new();
         for line in &self.lines {
             let outcome = match (&line.becomes, &line.stricter) {
-                (Becomes::Rule(rule), None) => show(rule),
-                (Becomes::Rule(rule), Some(why)) => format!("STRICTER, {why}: {}", show(rule)),
+                (Becomes::Rule(rule), None) => rule.to_string(),
+                (Becomes::Rule(rule), Some(why)) => format!("STRICTER, {why}: {rule}"),
                 (Becomes::LeftOut(why), _) => format!("LEFT OUT, {why}: {}", line.text),
             };
             text += &format!("{}: {}\n", line.place, escape(&outcome));
@@ -201,16 +218,8 @@ impl Imported {
         if self.differences() > 0 {
             text += "Rules that are LEFT OUT or STRICTER need confirmation, or --yes.\n";
         }
-        text + &self.notes().join("\n") + "\n"
+        text + &notes.join("\n") + "\n"
     }
-}
-
-/// A rule as `ctl acl add --file` reads it.
-fn show(rule: &Rule) -> String {
-    format!(
-        "{} {} {} {}",
-        rule.effect, rule.action, rule.who, rule.pattern
-    )
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //!
 //! The import checks beforehand what a node would check, so `--dry-run` predicts its outcome.
 
+mod dynamic_security;
 mod emqx;
 mod mosquitto;
 mod secret;
@@ -33,7 +34,7 @@ const CONCURRENT_REQUESTS: usize = 16;
 /// The arguments of `ctl user import`.
 #[derive(Args, Debug)]
 pub(super) struct ImportArgs {
-    /// Mosquitto's `password_file`, or EMQX's users in CSV or JSON; `-` is standard input
+    /// Mosquitto's `password_file` or `dynamic-security.json`, or EMQX's users in CSV or JSON; `-` is standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
@@ -61,7 +62,7 @@ impl ImportArgs {
         self.hashing.check()?;
         let file = import::name(&self.file);
         let text = import::read_text(&self.file, FILE_BYTES_MAX)?;
-        let mut entries = read(&text, &self.hashing).with_context(|| file.clone())?;
+        let (mut entries, note) = read(&text, &self.hashing).with_context(|| file.clone())?;
         let existing = existing_names(node)?;
         check_names(&mut entries, &existing);
         let planned = count_importable(&entries);
@@ -72,7 +73,6 @@ impl ImportArgs {
             );
         }
         warn_of_padded_passwords(&entries);
-        let note = self.hashing.assumption(&entries);
         match (json, self.dry_run) {
             (true, true) => println!("{:#}", json_report(&entries, note)),
             (false, true) => print!("{}", report(&entries, note)),
@@ -104,15 +104,23 @@ impl ImportArgs {
     }
 }
 
-/// Recognizes the format and reads the users.
-fn read(text: &str, hashing: &Hashing) -> anyhow::Result<Vec<Entry>> {
-    if let Some(documents) = json_documents(text)? {
-        return emqx::from_json(&documents, hashing);
-    }
-    match rows::from_csv(text, emqx::HEADER, &[])? {
-        Some(rows) => emqx::from_rows(rows, hashing),
-        None => mosquitto::read(text, hashing),
-    }
+/// Recognizes the format, and returns the users with a note about the whole file.
+fn read(text: &str, hashing: &Hashing) -> anyhow::Result<(Vec<Entry>, Option<&'static str>)> {
+    let entries = if let Some(documents) = json_documents(text)? {
+        if let Some(clients) = import::dynamic_security_clients(&documents) {
+            return Ok((
+                dynamic_security::read(clients, hashing)?,
+                Some(dynamic_security::NOTE),
+            ));
+        }
+        emqx::from_json(&documents, hashing)?
+    } else if let Some(rows) = rows::from_csv(text, emqx::HEADER, &[])? {
+        emqx::from_rows(rows, hashing)?
+    } else {
+        mosquitto::read(text, hashing)?
+    };
+    let note = hashing.assumption(&entries);
+    Ok((entries, note))
 }
 
 impl Entry {

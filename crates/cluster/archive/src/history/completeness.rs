@@ -172,6 +172,7 @@ mod tests {
             created_ms: 5,
             edit_within_s: 0,
             announces_erasures: false,
+            has_chats: false,
             stores_qos0: false,
             user_bytes_per_day: 0,
             restrictions: magpie_state::Restrictions::default(),

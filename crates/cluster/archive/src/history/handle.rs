@@ -103,9 +103,7 @@ impl History {
     }
 
     /// For a message that claims to be an edit or a delete and is not verified: the edit window of its topic, in seconds. `None` means that
-    /// the message needs no verification, because it makes no claim or no rule enables edits.
-    ///
-    /// Such a message may have been stored before the rule. Receivers must then get it [without the claim](Message::without_amendment).
+    /// the message cannot be verified, because it makes no claim or no rule enables edits.
     #[inline]
     #[must_use]
     pub fn edit_window_s(&self, message: &Message) -> Option<u64> {
@@ -114,6 +112,17 @@ impl History {
                 .state(|state| HistoryRule::edit_window_s(&state.history().rules, &message.topic))
         };
         message.has_unverified_amendment().then(window)?
+    }
+
+    /// Whether receivers would take a message for an edit or a delete, although nobody has verified
+    /// it. A stored one must reach them [without the claim](Message::without_amendment).
+    ///
+    /// Without an edit window, the ids of other clusters and of applications are ordinary values.
+    #[inline]
+    #[must_use]
+    pub fn has_false_claim(&self, message: &Message) -> bool {
+        message.has_unverified_amendment()
+            && (message.claims_id_of(self.control.mark()) || self.edit_window_s(message).is_some())
     }
 
     /// The reason why the restrictions of a rule refuse a client's message, if they do.
@@ -272,7 +281,7 @@ impl History {
             for it in pages
                 .iter_mut()
                 .flat_map(|it| &mut it.messages)
-                .filter(|it| self.edit_window_s(&it.message).is_some())
+                .filter(|it| self.has_false_claim(&it.message))
             {
                 it.message = it.message.without_amendment().into();
             }

@@ -261,7 +261,9 @@ impl PageReader {
             let rules = state.history().rules().map(|it| it.0);
             HistoryRule::edit_window_s(rules, &decoded.message.topic).is_some()
         };
-        if decoded.message.has_unverified_amendment() && self.archive.group.with_state(has_edits) {
+        if decoded.message.has_unverified_amendment()
+            && (decoded.message.claims_id_of(self.mark) || self.archive.group.with_state(has_edits))
+        {
             decoded.message = decoded.message.without_amendment().into();
         }
         Ok(Event {

@@ -267,7 +267,7 @@ impl Leader<'_> {
             _ => None,
         };
         let (ats, selections): (Vec<_>, Vec<_>) = new.filter_map(selection).unzip();
-        let Some(last) = ats.last().filter(|_| self.push.config.settings.get().chats) else {
+        let Some(last) = ats.last().filter(|_| self.push.control.has_chats()) else {
             return;
         };
         self.withdrawing.examined = *last;

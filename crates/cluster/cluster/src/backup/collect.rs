@@ -13,7 +13,7 @@ use magpie_partitions::proto::backup_request::Step;
 use magpie_partitions::proto::{BackupList, BackupPin, BackupPins, BackupReply};
 use magpie_state::control::ControlCommand;
 use magpie_state::partition::OutboxNumbers;
-use magpie_state::{NodeId, PartitionId, Position};
+use magpie_state::{NodeId, PartitionId, Position, Version};
 use tokio::sync::watch;
 
 use super::source_client::{SourceClient, Sources};
@@ -58,8 +58,8 @@ impl Attempt<'_> {
         self.pin_partitions(&chosen).await?;
         self.call_all(|_| Step::Pause(false)).await?;
         // The control group comes last, so that it has the data format and the settings that the partitions' rows rely on.
-        self.pin_control().await?;
-        self.copy(&chosen).await
+        let id = self.pin_control().await?;
+        self.copy(&chosen, id).await
     }
 
     /// Chooses a replica of each group. A follower is preferred, because a pin delays the snapshots that a leader may have to send.
@@ -103,28 +103,44 @@ impl Attempt<'_> {
         self.call_all(step).await.map(drop)
     }
 
-    async fn pin_control(&mut self) -> Result<(), BackupError> {
-        // This command changes nothing and is known to every release. Its index serves as a read index.
-        let partitions = Vec::new();
+    /// Returns the backup's id. A cluster that knows it has not been rolled back to before the pins.
+    async fn pin_control(&mut self) -> Result<Option<String>, BackupError> {
         let control = &self.backups.control;
-        let proposed = control.propose(ControlCommand::MarkFounded { partitions });
+        let random = getrandom::u64().map_err(|error| self.unavailable(error.to_string()))?;
+        let id = (control.allows(Version::BACKUP_IDS)).then(|| format!("{random:016x}"));
+        // The index of either command serves as a read index. The second one changes nothing.
+        let proposed = control.propose(match id.clone() {
+            Some(id) => ControlCommand::BeginBackup { id },
+            None => ControlCommand::MarkFounded {
+                partitions: Vec::new(),
+            },
+        });
         let Ok((index, _)) = proposed.await else {
             return Err(self.unavailable("the control group has no quorum".to_owned()));
         };
         let group = CONTROL.0;
         let pins = vec![BackupPin { group, index }];
         let source = self.source(self.backups.partitions.local.node);
-        source.call(Step::Pin(BackupPins { pins })).await.map(drop)
+        source.call(Step::Pin(BackupPins { pins })).await?;
+        Ok(id)
     }
 
     /// Copies the pinned rows into a new spool file, one group after the other, and checks the outbox numbers.
-    async fn copy(&mut self, chosen: &Chosen) -> Result<Collected, BackupError> {
+    async fn copy(
+        &mut self,
+        chosen: &Chosen,
+        id: Option<String>,
+    ) -> Result<Collected, BackupError> {
         let (backups, progress) = (self.backups, self.progress);
-        let base = match self.base {
-            Some(base) => base.if_usable(backups).await?,
+        let why_full = match self.base {
+            Some(base) => base.objection(backups).await?,
             None => None,
         };
+        let base = self.base.filter(|_| why_full.is_none());
+        let base = base.map(BackupBase::for_header);
         let header = Header {
+            id,
+            why_full: why_full.map(str::to_owned),
             base: base.clone(),
             per_partition: self.is_per_partition,
             is_import: false,

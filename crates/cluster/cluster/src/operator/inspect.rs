@@ -9,9 +9,8 @@ use futures::future::BoxFuture;
 use magpie_codec::{QoS, Text, TopicFilter};
 use magpie_delivery::queued::Queued;
 use magpie_delivery::sessions::Sessions;
-use magpie_partitions::groups::Groups;
 use magpie_partitions::interface::group_ids::group_of;
-use magpie_partitions::query::{partition_id, replica};
+use magpie_partitions::query::{partition_id, replica, unavailable};
 use magpie_partitions::{Partitions, proto};
 use magpie_rpc::MESSAGE_BYTES_MAX;
 use magpie_state::partition::{PartitionState, SessionSummary, StoredSession};
@@ -59,8 +58,7 @@ impl Inspector {
         }
     }
 
-    /// Lists up to `limit` (at most 1000) sessions after `after`, ordered by Client Identifier. The result reflects earlier changes, except
-    /// in a partition that has no leader or lags.
+    /// Lists up to `limit` (at most 1000) sessions after `after`, ordered by Client Identifier. The result reflects earlier changes.
     ///
     /// # Errors
     /// [`Error::NotProposed`] if the sessions of a partition cannot be read.
@@ -92,7 +90,14 @@ impl Inspector {
     ) -> Result<Vec<SessionSummary>, Error> {
         let leaders = &self.partitions.leaders;
         leaders.outages.check([partition])?;
-        if let Some(group) = self.partitions.fresh_replica(partition).await {
+        let at_least = self.partitions.current_index(partition).await?;
+        if let Some(group) = self.partitions.groups.current(partition)
+            && self
+                .partitions
+                .await_applied(&group, at_least)
+                .await
+                .is_ok()
+        {
             return Ok(
                 group.with_state(|state: &PartitionState| state.sessions().after(after, limit))
             );
@@ -109,6 +114,7 @@ impl Inspector {
             partition: u32::from(partition.0),
             after: after.map(ToString::to_string),
             limit: u32::try_from(limit).unwrap_or(u32::MAX),
+            at_least,
         });
         request.set_timeout(self.partitions.config.for_call(ANSWER_WITHIN));
         let reply = sessions.list(request).await.map_err(|_| unknown())?;
@@ -116,11 +122,26 @@ impl Inspector {
         rows.map(|row| summary(row).ok_or_else(unknown)).collect()
     }
 
-    /// The session of a client, if there is one. The result reflects earlier changes, unless the partition has no leader.
+    /// The session of a client, if there is one. The result reflects earlier changes.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] without a quorum, and those of [`session_as_known`](Self::session_as_known).
+    pub fn session<'a>(
+        &'a self,
+        client: &'a ClientId,
+    ) -> BoxFuture<'a, Result<Option<Box<StoredSession>>, Error>> {
+        Box::pin(async move {
+            let partition = self.partitions.of_client(client);
+            let index = self.partitions.current_index(partition).await?;
+            self.sessions.takeover.look_up(client, index).await
+        })
+    }
+
+    /// As [`session`](Self::session), but the result may be stale if the partition has no leader.
     ///
     /// # Errors
     /// [`Error::Unknown`] if no replica responds, [`Error::Stopping`].
-    pub fn session<'a>(
+    pub fn session_as_known<'a>(
         &'a self,
         client: &'a ClientId,
     ) -> BoxFuture<'a, Result<Option<Box<StoredSession>>, Error>> {
@@ -148,11 +169,8 @@ impl Inspector {
             };
             let queueing = session.queueing();
             let partitions = queueing.flat_map(|it| self.partitions.of_filter(&it.filter));
-            let partitions = BTreeSet::from_iter(partitions);
-            let fresh = partitions
-                .iter()
-                .map(|it| self.partitions.fresh_replica(*it));
-            futures::future::join_all(fresh).await;
+            let partitions = Vec::from_iter(BTreeSet::from_iter(partitions));
+            self.catch_up(&partitions).await?;
             let mut expired = WaitingMessages::default();
             for partition in partitions {
                 self.count_waiting(session, partition, &mut waiting, &mut expired)
@@ -271,14 +289,16 @@ impl Inspector {
 }
 
 /// Serves another node's request for a page of sessions from the local replica.
-pub(crate) fn serve_list(
-    groups: &Groups,
+pub(crate) async fn serve_list(
+    partitions: &Partitions,
     request: proto::ListRequest,
 ) -> Result<proto::ListReply, Status> {
     let partition = partition_id(request.partition)?;
     let after = request.after.map(Text::try_from).transpose();
     let after = after.map_err(|_| Status::invalid_argument("not a client id"))?;
-    let group = replica(groups, partition)?;
+    let group = replica(&partitions.groups, partition)?;
+    let applied = partitions.await_applied(&group, request.at_least).await;
+    applied.map_err(unavailable)?;
     let limit = (request.limit as usize).min(ROWS_MAX);
     let sessions = group.with_state(|state: &PartitionState| {
         state.sessions().after(after.map(ClientId).as_ref(), limit)

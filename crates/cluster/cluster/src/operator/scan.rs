@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
 use magpie_codec::{QoS, TopicName};
-use magpie_partitions::FRESH_WITHIN;
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_partitions::replica_task::Partition;
 use magpie_state::partition::{PartitionState, SessionSummary, StoredSession};
@@ -52,7 +51,7 @@ impl Inspector {
     /// Lists up to `limit` sessions of a user after `after` in these partitions, ordered by Client Identifier.
     ///
     /// # Errors
-    /// [`Error::NotProposed`] if one of the partitions has no local replica.
+    /// [`Error::NotProposed`] if one of the partitions has no local replica, or it may be stale.
     pub fn owned_sessions<'a>(
         &'a self,
         partitions: &'a [PartitionId],
@@ -65,7 +64,7 @@ impl Inspector {
             let found = self.scan(partitions, move |_, group| {
                 owned(group, &owner, after.clone(), limit)
             });
-            let (mut found, _) = found.await?;
+            let mut found = found.await?;
             found.sort_unstable_by(|a, b| a.client.cmp(&b.client));
             found.truncate(limit);
             Ok(found)
@@ -76,7 +75,7 @@ impl Inspector {
     /// has found `limit`, and may return a few more.
     ///
     /// # Errors
-    /// As [`owned_sessions`](Self::owned_sessions), and if a replica may be stale.
+    /// As [`owned_sessions`](Self::owned_sessions).
     pub fn owned_retained<'a>(
         &'a self,
         partitions: &'a [PartitionId],
@@ -99,11 +98,7 @@ impl Inspector {
                 }
                 found
             });
-            match found.await? {
-                (found, true) => Ok(found),
-                // A caller that deletes them would miss some.
-                (_, false) => Err(Error::NotProposed("a partition has no leader")),
-            }
+            found.await
         })
     }
 
@@ -131,16 +126,17 @@ impl Inspector {
                 page.finish()
             });
             let mut page = Page::new(None, limit);
-            page.add(found.await?.0);
+            page.add(found.await?);
             Ok(page.finish())
         })
     }
 
     /// Applies `look` to at most `limit` sessions in these partitions that can have queued messages, of their own or in a share group. It
-    /// selects those that are connected to the nodes `connected_to`, or the offline ones if that is empty. The flag is false if there may be more.
+    /// selects those that are connected to the nodes `connected_to`, or the offline ones if that is empty. The flag is false if there may be more,
+    /// or if a replica may be stale.
     ///
     /// # Errors
-    /// As [`owned_sessions`](Self::owned_sessions).
+    /// [`Error::NotProposed`] if one of the partitions has no local replica.
     pub fn map_stored_sessions<'a, T: Send + 'static>(
         &'a self,
         partitions: &'a [PartitionId],
@@ -150,44 +146,57 @@ impl Inspector {
     ) -> BoxFuture<'a, Result<(Vec<T>, bool), Error>> {
         Box::pin(async move {
             let share = limit / partitions.len().max(1);
-            let found = self.scan(partitions, move |_, group| {
+            let is_fresh = self.catch_up(partitions).await.is_ok();
+            let found = self.scan_as_known(partitions, move |_, group| {
                 let mut sessions = stored_sessions(group, &connected_to);
                 let some = sessions.by_ref().take(share);
                 let some: Vec<T> = some.map(|(client, it)| look(client, it)).collect();
                 vec![(some, sessions.next().is_none())]
             });
-            let (found, is_fresh) = found.await?;
+            let found = found.await?;
             let is_all = is_fresh && found.iter().all(|(_, is_all)| *is_all);
             let found = found.into_iter().flat_map(|(some, _)| some);
             Ok((found.collect(), is_all))
         })
     }
 
-    /// Scans the partitions in turn. The flag is false if a replica may be stale.
+    /// Scans the partitions in turn, once they have every change from before this call.
     async fn scan<T: Send + 'static>(
         &self,
         partitions: &[PartitionId],
         look: impl Fn(PartitionId, &Partition) -> Vec<T> + Send + 'static,
-    ) -> Result<(Vec<T>, bool), Error> {
-        let groups = partitions.iter().map(async |partition| {
-            let group = self.partitions.groups.partition(*partition);
-            let group = group.ok_or(Error::NotProposed(
-                "cannot read the sessions of a partition",
-            ))?;
-            let index = self.partitions.index_now(*partition).await;
-            let within = self.partitions.config.for_call(FRESH_WITHIN);
-            let applied = tokio::time::timeout(within, group.wait_applied(index)).await;
-            let is_fresh = index > 0 && applied.is_ok();
-            Ok::<_, Error>((*partition, group, is_fresh))
-        });
-        let groups = futures::future::try_join_all(groups).await?;
+    ) -> Result<Vec<T>, Error> {
+        self.catch_up(partitions).await?;
+        self.scan_as_known(partitions, look).await
+    }
+
+    async fn scan_as_known<T: Send + 'static>(
+        &self,
+        partitions: &[PartitionId],
+        look: impl Fn(PartitionId, &Partition) -> Vec<T> + Send + 'static,
+    ) -> Result<Vec<T>, Error> {
+        let groups = partitions.iter();
+        let groups = groups.map(|it| Some((*it, self.partitions.groups.partition(*it)?)));
+        let groups: Vec<_> = Option::from_iter(groups).ok_or(Error::NotProposed(
+            "cannot read the sessions of a partition",
+        ))?;
         let looking = magpie_task::spawn_blocking(move || {
             let looked = groups.iter();
-            let looked = looked.flat_map(|(partition, group, _)| look(*partition, group));
-            let found = looked.collect();
-            (found, groups.iter().all(|(.., is_fresh)| *is_fresh))
+            Vec::from_iter(looked.flat_map(|(partition, group)| look(*partition, group)))
         });
         looking.await.map_err(|_| Error::Stopping)
+    }
+
+    /// Waits until the local replicas of these partitions have every change from before this call.
+    pub(super) async fn catch_up(&self, partitions: &[PartitionId]) -> Result<(), Error> {
+        let waits = partitions.iter().map(async |partition| {
+            let index = self.partitions.current_index(*partition).await?;
+            match self.partitions.groups.current(*partition) {
+                Some(group) => self.partitions.await_applied(&group, index).await,
+                None => Ok(()),
+            }
+        });
+        futures::future::try_join_all(waits).await.map(drop)
     }
 }
 

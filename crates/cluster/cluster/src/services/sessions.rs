@@ -42,7 +42,7 @@ impl proto::sessions_server::Sessions for SessionService {
         &self,
         request: Request<proto::ListRequest>,
     ) -> Result<Response<proto::ListReply>, Status> {
-        let reply = inspect::serve_list(&self.cluster.partitions.groups, request.into_inner())?;
+        let reply = inspect::serve_list(&self.cluster.partitions, request.into_inner()).await?;
         Ok(Response::new(reply))
     }
 

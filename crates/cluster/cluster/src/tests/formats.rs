@@ -7,10 +7,10 @@ use magpie_partitions::groups::Groups;
 use magpie_partitions::stream::{Done, Records};
 use magpie_raft::{Observer as _, ProposeError, RaftGroup};
 use magpie_state::control::ControlCommand;
-use magpie_state::partition::{Append, PartitionCommand};
+use magpie_state::partition::{Append, HistoryCommand, PartitionCommand};
 use magpie_state::{
-    EncodedRecords, Epoch, Incarnation, LossRecord, NodeId, NodeIncarnation, PartitionId,
-    StateMachine, Version,
+    EncodedRecords, Epoch, HistoryRule, HistoryRules, Incarnation, NodeId, NodeIncarnation,
+    PartitionId, Publish, Record, Restrictions, StateMachine, Version,
 };
 
 use crate::Error;
@@ -35,7 +35,7 @@ async fn log_of(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn control_commands_that_are_too_new_are_refused() {
-    let nodes = nodes_with(1, |config| config.newest = Version(8)).await;
+    let nodes = nodes_with(1, |config| config.newest = Version(9)).await;
     let control = &nodes[0].cluster.control;
     let rule = Rule {
         effect: Effect::Allow,
@@ -44,12 +44,12 @@ async fn control_commands_that_are_too_new_are_refused() {
         pattern: "a".try_into().unwrap(),
     };
     let old = ControlCommand::Access(Change::AddRule { rule });
-    let new = ControlCommand::Access(Change::LiftLowestIat);
+    let new = ControlCommand::BeginBackup { id: "1".into() };
     control.propose(old.clone()).await.unwrap();
     let Err(Error::TooNew(unmet)) = control.propose(new.clone()).await else {
         panic!("the command was not refused");
     };
-    let why = "lifting a revocation needs data format 9: run `magpie ctl upgrade` once all nodes have this release";
+    let why = "recording the id of a backup needs data format 10: run `magpie ctl upgrade` once all nodes have this release";
     assert_eq!(unmet.to_string(), why);
     // The leader may only lag behind the node that has forwarded it, so it gives no answer, and that node retries.
     assert!(control.propose_here(new.encode()).await.answer.is_empty());
@@ -60,32 +60,48 @@ async fn control_commands_that_are_too_new_are_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partition_commands_and_records_that_are_too_new_are_refused() {
-    let nodes = nodes_with(1, |config| config.newest = Version(8)).await;
+    let nodes = nodes_with(1, |config| config.newest = Version(9)).await;
     let cluster = &nodes[0].cluster;
     let stream = cluster.partitions.stream(PartitionId(0));
     let group = cluster.partitions.groups.partition(PartitionId(0)).unwrap();
     let raise = |to| PartitionCommand::RaiseVersion { to }.encode();
-    let flag = PartitionCommand::FlagLoss { topics: Vec::new() }.encode();
-    for command in [flag, raise(Version(9))] {
-        let refusal = group.propose(command).await.unwrap_err();
-        assert!(matches!(refusal, ProposeError::TooNew(Version(9))));
-    }
-    let loss = LossRecord::Session {
-        client: client("phone"),
-        session: Epoch(1),
+    let chats = HistoryRule {
+        id: 1,
+        filter: "chat/+".try_into().unwrap(),
+        retention_s: 1,
+        bytes_max: 1,
+        created_ms: 1,
+        edit_within_s: 0,
+        announces_erasures: false,
+        has_chats: true,
+        stores_qos0: false,
+        user_bytes_per_day: 0,
+        restrictions: Restrictions::default(),
     };
-    assert_eq!(stream.commit(&[loss.into()]).await, Ok(Done::NotProposed));
+    let (revision, rules) = (1, vec![chats]);
+    let flag =
+        PartitionCommand::History(HistoryCommand::Rules(HistoryRules { revision, rules })).encode();
+    for command in [flag, raise(Version(10))] {
+        let refusal = group.propose(command).await.unwrap_err();
+        assert!(matches!(refusal, ProposeError::TooNew(Version(10))));
+    }
+    let mut clearing = Publish::from_broker(message("a", "").into());
+    clearing.extensions.clears_own = Some(true);
+    assert_eq!(
+        stream.commit(&[Record::Publish(clearing)]).await,
+        Ok(Done::NotProposed)
+    );
     let mut records = EncodedRecords::default();
     records.push_publish(&head(&client("phone"), Epoch(1)), &message("a", "b"));
     let done = stream.commit_records(Records::new(records, None)).await;
     assert!(matches!(done, Ok(Done::Taken { .. })));
     let mut records = Vec::new();
-    for entry in log_of(&cluster.partitions.groups, &group, raise(Version(8))).await {
+    for entry in log_of(&cluster.partitions.groups, &group, raise(Version(9))).await {
         match PartitionCommand::decode(&entry).unwrap() {
             PartitionCommand::Append(batch) => {
                 records.extend(batch.records().map(|it| it.version()))
             }
-            command => assert!(command.version() <= Version(8), "{command:?}"),
+            command => assert!(command.version() <= Version(9), "{command:?}"),
         }
     }
     assert_eq!(records, [Version::FIRST]);
@@ -94,7 +110,7 @@ async fn partition_commands_and_records_that_are_too_new_are_refused() {
     let format = cluster.control.format();
     while format.get() != Version::FIRST {
         format.set(Version::FIRST);
-        group.propose(raise(Version(8))).await.unwrap();
+        group.propose(raise(Version(9))).await.unwrap();
     }
 }
 

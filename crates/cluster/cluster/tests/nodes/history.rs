@@ -34,6 +34,7 @@ pub(crate) async fn set_rule(node: &Node, filter: &str, retention_s: u64, bytes_
         now_ms: wall_ms(),
         edit_within_s: 0,
         announces_erasures: false,
+        has_chats: false,
         stores_qos0: false,
         user_bytes_per_day: 0,
         restrictions: magpie_state::Restrictions::default(),

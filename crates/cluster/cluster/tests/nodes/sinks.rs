@@ -442,6 +442,7 @@ async fn a_sink_from_history_continues_with_new_messages_without_a_gap_or_a_dupl
             now_ms: wall_ms(),
             edit_within_s: 0,
             announces_erasures: false,
+            has_chats: false,
             stores_qos0: false,
             user_bytes_per_day: 0,
             restrictions: magpie_state::Restrictions::default(),

@@ -91,7 +91,11 @@ impl Retained {
         keep: fn(&LogMessage) -> T,
     ) -> Result<(Vec<(TopicName, usize, T)>, bool), Error> {
         let (mut items, mut after, mut bytes) = (Vec::new(), after.cloned(), 0);
-        let at_least = self.partitions.index_now(partition).await.max(at_least);
+        let at_least = self
+            .partitions
+            .current_index(partition)
+            .await?
+            .max(at_least);
         loop {
             let page = self
                 .page(partition, filter, at_least, after.as_ref())

@@ -33,7 +33,7 @@ use wills::WillFilter;
 
 pub use pause::OutboxPause;
 pub use progress::OutboxProgress;
-pub use wills::WillCheck;
+pub use wills::{DueWill, WillCheck, WillFate};
 
 const LOG: &str = "magpie_cluster::sessions::outbox";
 

@@ -73,9 +73,7 @@ impl Admission {
 
     /// Counts a message that takes `bytes`, unless it is refused.
     pub(super) fn admit(&mut self, publisher: Publisher, bytes: u64) -> bool {
-        let own = self.amounts.get(&publisher).copied().unwrap_or(0) + bytes;
-        let is_light = own <= light_amount_max(self.heaviest).max(self.reserve / LIGHT_DIVISOR);
-        let limit = if is_light {
+        let limit = if self.is_light(publisher, bytes) {
             self.reserve_start() + self.reserve
         } else {
             self.ceiling
@@ -84,20 +82,31 @@ impl Admission {
             self.refused.insert(publisher);
             return false;
         }
-        self.used += bytes;
-        self.amounts.insert(publisher, own);
-        self.heaviest = self.heaviest.max(own);
+        self.count(publisher, bytes);
         true
     }
 
-    /// As [`admit`](Self::admit), for a message that clears a retained one. Any publisher may use
-    /// half of the reserve for that.
-    pub(super) const fn admit_clearing(&mut self, bytes: u64) -> bool {
-        let fits = self.used + bytes <= self.reserve_start() + self.reserve / 2;
+    /// As [`admit`](Self::admit), for a message that clears a retained one. That may go half a
+    /// reserve beyond the publisher's limit, so that no ordinary messages can prevent it.
+    pub(super) fn admit_clearing(&mut self, publisher: Publisher, bytes: u64) -> bool {
+        let reserve = u64::from(self.is_light(publisher, bytes)) * self.reserve;
+        let fits = self.used + bytes <= self.reserve_start() + reserve + self.reserve / 2;
         if fits {
-            self.used += bytes;
+            self.count(publisher, bytes);
         }
         fits
+    }
+
+    fn is_light(&self, publisher: Publisher, more: u64) -> bool {
+        let own = self.amounts.get(&publisher).copied().unwrap_or(0) + more;
+        own <= light_amount_max(self.heaviest).max(self.reserve / LIGHT_DIVISOR)
+    }
+
+    fn count(&mut self, publisher: Publisher, bytes: u64) {
+        let own = self.amounts.entry(publisher).or_default();
+        *own += bytes;
+        self.heaviest = self.heaviest.max(*own);
+        self.used += bytes;
     }
 
     const fn reserve_start(&self) -> u64 {
@@ -128,10 +137,12 @@ mod tests {
         let mut admission = Admission::new(9000, CEILING, RESERVE, amounts, None);
         assert_eq!(fill(&mut admission, HEAVY), CEILING - 9000);
         assert!(!admission.admit(HEAVY, 0), "it would overtake a refusal");
-        assert!(admission.admit_clearing(RESERVE / 2));
-        assert!(!admission.admit_clearing(1));
+        assert!(admission.admit_clearing(HEAVY, RESERVE / 2));
+        assert!(!admission.admit_clearing(HEAVY, 1));
         assert_eq!(fill(&mut admission, Publisher(2)), RESERVE / 2);
         assert_eq!(fill(&mut admission, Publisher(3)), 0);
+        assert!(admission.admit_clearing(Publisher(3), RESERVE / 2));
+        assert!(!admission.admit_clearing(Publisher(4), 1));
     }
 
     #[test]

@@ -42,10 +42,11 @@ impl PartitionIndex {
             if !followed.index.has_topic(request.topic) {
                 bytes += topic_memory(request.topic.as_str().len());
             }
+            let publisher = self.publisher_of(request.sender);
             if request.is_clearing {
-                admission.admit_clearing(bytes)
+                admission.admit_clearing(publisher, bytes)
             } else {
-                admission.admit(self.publisher_of(request.sender), bytes)
+                admission.admit(publisher, bytes)
             }
         });
         magpie_failpoint::case!("a full index refuses a message", refused > 0);

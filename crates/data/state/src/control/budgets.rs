@@ -45,6 +45,12 @@ impl MemoryOffer {
 }
 
 impl ControlState {
+    /// Whether the data format has the ceiling of memory.
+    #[must_use]
+    pub fn has_memory_ceiling(&self) -> bool {
+        self.version >= crate::Version::MEMORY_CEILING
+    }
+
     /// The offer of a member; `None` if it has no limit, or has offered nothing yet.
     #[must_use]
     pub fn budget(&self, node: NodeId) -> Option<MemoryOffer> {

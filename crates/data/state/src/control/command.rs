@@ -149,6 +149,11 @@ pub enum ControlCommand {
         /// The new state, with the revision that it replaces. Any other revision refuses it.
         service: Service,
     },
+    /// Records the random id of a backup whose partitions are pinned.
+    BeginBackup {
+        /// An incremental backup continues only one whose id the cluster knows.
+        id: String,
+    },
     /// Records that a backup was stored.
     RecordBackup {
         /// The time at which the backup began, in Unix milliseconds.

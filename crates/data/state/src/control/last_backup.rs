@@ -1,9 +1,27 @@
-//! The time of the cluster's newest backup, for monitoring.
+//! The time of the cluster's newest backup, for monitoring, and the ids of its recent ones.
 
 use super::{ControlAnswer, ControlState, refused, rows};
 use crate::Version;
 
+/// The most ids that are kept. Each attempt of each backup job takes one.
+const BACKUP_IDS_MAX: usize = 256;
+
 impl ControlState {
+    /// Whether a recent backup had this id. Data that was rolled back to before it lacks the id.
+    #[must_use]
+    pub fn knows_backup(&self, id: &str) -> bool {
+        self.backup_ids.iter().any(|it| it == id)
+    }
+
+    pub(super) fn begin_backup(&mut self, id: String) -> ControlAnswer {
+        if !self.knows_backup(&id) {
+            self.backup_ids.insert(0, id);
+            self.backup_ids.truncate(BACKUP_IDS_MAX);
+            self.changed.insert(rows::backup_ids_key());
+        }
+        ControlAnswer::Done
+    }
+
     /// When the newest recorded backup began, in milliseconds since the Unix epoch.
     #[must_use]
     pub const fn last_backup_ms(&self) -> Option<u64> {

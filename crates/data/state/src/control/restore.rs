@@ -60,6 +60,7 @@ impl ControlState {
             history,
             sinks,
             shared_settings,
+            backup_ids,
             // These are kept.
             settings,
             splits: _,
@@ -92,6 +93,7 @@ impl ControlState {
         // The values stay, so that a node without a file deletes nothing by a default limit.
         Arc::make_mut(shared_settings).files.clear();
         former.clear();
+        backup_ids.clear();
         let partitions = (0..settings.partitions).map(PartitionId);
         *placement = partitions.map(|id| (id, vec![node])).collect();
         founders.clear();

@@ -25,6 +25,7 @@ mod table {
     pub(super) const FOUNDERS: u8 = b'f';
     pub(super) const OUTAGE: u8 = b'o';
     pub(super) const LAST_BACKUP: u8 = b'b';
+    pub(super) const BACKUP_IDS: u8 = b'i';
     pub(super) const ROUTE: u8 = b'r';
     pub(super) const TOPIC_MEMBERSHIPS: u8 = b'M';
     pub(super) const HISTORY: u8 = b'h';
@@ -63,6 +64,10 @@ pub(super) fn topic_memberships_key() -> Vec<u8> {
 
 pub(super) fn last_backup_key() -> Vec<u8> {
     vec![table::LAST_BACKUP]
+}
+
+pub(super) fn backup_ids_key() -> Vec<u8> {
+    vec![table::BACKUP_IDS]
 }
 
 pub(super) fn history_key() -> Vec<u8> {
@@ -167,6 +172,7 @@ impl ControlState {
             .chain(self.uses_topic_memberships.then(topic_memberships_key))
             .chain((self.shared_settings.revision > 0).then(shared_settings_key))
             .chain(self.last_backup_ms.map(|_| last_backup_key()))
+            .chain(self.backup_ids.first().map(|_| backup_ids_key()))
             .chain(routes.map(|filter| route_key(&filter)))
             .chain((self.history.revision > 0).then(history_key))
             .chain((self.sinks.revision > 0).then(sinks_key))
@@ -199,6 +205,7 @@ impl ControlState {
             table::FOUNDERS => self.founders.get(&partition()?).map(to_json),
             table::OUTAGE => self.unavailable.get(&partition()?).map(to_json),
             table::LAST_BACKUP => self.last_backup_ms.as_ref().map(to_json),
+            table::BACKUP_IDS => self.backup_ids.first().map(|_| to_json(&self.backup_ids)),
             table::ROUTE => {
                 self.route_value(&TopicFilter::try_from(std::str::from_utf8(rest).ok()?).ok()?)
             }
@@ -280,6 +287,7 @@ impl ControlState {
                 self.unavailable
                     .insert(partition, from_json(&value, "outage")?);
             }
+            table::BACKUP_IDS => self.backup_ids = from_json(&value, "backup ids")?,
             table::LAST_BACKUP => self.last_backup_ms = Some(from_json(&value, "last backup")?),
             table::ROUTE => {
                 let filter = key

@@ -356,7 +356,7 @@ impl Outbox {
 fn publishers(mut records: Bytes) -> Box<[ClientId]> {
     let mut clients = Vec::new();
     while let Ok(record) = Record::decode(&mut records) {
-        if let Record::Publish(publish) = record {
+        if let Some(publish) = record.publish() {
             clients.push(ClientId(publish.client.0.compact()));
         }
     }

@@ -431,6 +431,7 @@ fn sorted(rows: Vec<Row>) -> BTreeMap<Vec<u8>, RowValue> {
 
 fn will(payload: &'static [u8], delay_interval_s: u32) -> StoredWill {
     StoredWill {
+        certificates: None,
         will: Will {
             topic: topic("gone"),
             payload: Bytes::from_static(payload),

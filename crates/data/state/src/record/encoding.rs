@@ -41,6 +41,7 @@ layout! {
         62 => Qos0Lost { loss, preceding },
         70 => Replay(record),
         71 => Schedule(record),
+        72 => DelayedWill(will),
     }
     except { Publish, JoinShare, Attach, Detach, Bind, SettleShare }
 }

@@ -64,6 +64,9 @@ extensions! {
     13 => stored_at: Position, COPY_ERASURES;
     /// Present if the publisher has asked for receipts. Its value is always true.
     14 => wants_receipts: bool, RECEIPTS;
+    /// Present if the message has no effect unless the topic's retained message is from the same
+    /// client. Its value is always true.
+    15 => clears_own: bool, DELAYED_WILLS;
 }
 
 impl Extensions {

@@ -160,6 +160,7 @@ fn records_survive_a_round_trip_and_no_prefix_is_taken_for_one() {
     }
     round_trip(&owned);
     round_trip(&attach(Some(Box::new(StoredWill {
+        certificates: None,
         will,
         publish_ms: 17,
         permit: None,

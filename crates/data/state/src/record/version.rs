@@ -16,6 +16,7 @@ impl Record {
     pub fn version(&self) -> Version {
         match self {
             Self::Publish(publish) => publish.head().version(&publish.message),
+            Self::DelayedWill(will) => will.publish.head().version(&will.publish.message).max(Version::DELAYED_WILLS),
             Self::Attach { client: _, clean_start: _, session_expiry_s: _, will, owner: _, replaces_foreign, replaces } => {
                 Version::newest_of(will.as_deref(), of_will).max(Version::CONDITIONAL_ATTACH.when(replaces.is_some()))
                     .max(Version::SESSION_REPLACEMENT.when(*replaces_foreign))
@@ -131,8 +132,9 @@ const fn of_condition(condition: Condition) -> Version {
     }
 }
 
-fn of_will(StoredWill { will: _, publish_ms: _, permit, client_key, is_exempt }: &StoredWill) -> Version {
+fn of_will(StoredWill { will: _, publish_ms: _, permit, client_key, is_exempt, certificates }: &StoredWill) -> Version {
     Version::WILL_PERMITS.when(permit.is_some()).max(Version::KEY_BANS.when(client_key.is_some())).max(Version::HISTORY_EXEMPTIONS.when(*is_exempt))
+        .max(Version::DELAYED_WILLS.when(certificates.is_some()))
 }
 
 fn of_subscription(StoredSubscription { filter: _, options, id: _, since: _, basis }: &StoredSubscription) -> Version {

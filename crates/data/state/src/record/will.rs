@@ -4,10 +4,10 @@ use bytes::{BufMut, Bytes};
 use magpie_access::KeyHash;
 use magpie_codec::Will;
 
-use super::Permit;
 use super::publish::{decode_properties, encode_properties};
+use super::{CertificateChain, Permit, Publish};
 use crate::wire::{
-    Decoded, Wire, put_bytes, put_some, put_text, read, read_bytes, read_flags, read_if,
+    Decoded, Wire, layout, put_bytes, put_some, put_text, read, read_bytes, read_flags, read_if,
     read_topic, read_u32, read_u64,
 };
 
@@ -25,7 +25,21 @@ pub struct StoredWill {
     pub client_key: Option<KeyHash>,
     /// See [`Publish::is_exempt`](super::Publish::is_exempt).
     pub is_exempt: bool,
+    /// Present if the will has a delay, and so becomes a [`DelayedWill`].
+    pub certificates: Option<CertificateChain>,
 }
+
+/// A will that may become due long after its connection has ended. Like a scheduled message, it is
+/// dropped if its client has lost its credentials by then.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DelayedWill {
+    /// A revocation list that names one of these drops the will.
+    pub certificates: CertificateChain,
+    /// The will, with its permit.
+    pub publish: Publish,
+}
+
+layout! { struct DelayedWill { certificates, publish } }
 
 impl Wire for StoredWill {
     fn put(&self, out: &mut impl BufMut) {
@@ -44,7 +58,8 @@ impl Wire for StoredWill {
                 | u8::from(properties.is_some()) << 1
                 | u8::from(self.permit.is_some()) << 2
                 | u8::from(self.client_key.is_some()) << 4
-                | u8::from(self.is_exempt) << 5,
+                | u8::from(self.is_exempt) << 5
+                | u8::from(self.certificates.is_some()) << 6,
         );
         out.put_u32_le(*delay_interval_s);
         put_text(out, topic.as_str());
@@ -54,12 +69,13 @@ impl Wire for StoredWill {
         put_bytes(out, payload);
         put_some(out, self.permit.as_ref());
         put_some(out, self.client_key.as_ref());
+        put_some(out, self.certificates.as_ref());
     }
 
     fn read(buf: &mut Bytes, _: &'static str) -> Decoded<Self> {
         let publish_ms = read_u64(buf, "publish time")?;
         let qos = read(buf, "will QoS")?;
-        let flags = read_flags(buf, "will flags", 1 | 2 | 4 | 16 | 32)?;
+        let flags = read_flags(buf, "will flags", 1 | 2 | 4 | 16 | 32 | 64)?;
         let delay_interval_s = read_u32(buf, "will delay")?;
         let topic = read_topic(buf, "will topic")?;
         let properties = match flags & 2 {
@@ -79,6 +95,7 @@ impl Wire for StoredWill {
             permit: read_if(flags & 4 != 0, buf, "will permit")?,
             client_key: read_if(flags & 16 != 0, buf, "client key")?,
             is_exempt: flags & 32 != 0,
+            certificates: read_if(flags & 64 != 0, buf, "certificates")?,
         })
     }
 }

@@ -239,4 +239,12 @@ impl Version {
 impl Version {
     /// The newest format that this release reads and writes.
     pub const NEWEST: Self = Self(10);
+    /// A history rule can declare its topics to be chats.
+    pub const CHAT_RULES: Self = Self(10);
+    /// The replacement of an ACL rule has no effect if that rule is gone.
+    pub const RULE_REPLACEMENT: Self = Self(10);
+    /// The control group records the ids of recent backups.
+    pub const BACKUP_IDS: Self = Self(10);
+    /// A will with a delay records its client's certificate chain, and ends with its credentials.
+    pub const DELAYED_WILLS: Self = Self(10);
 }

@@ -127,6 +127,7 @@ fn records() -> Vec<Record> {
         ],
     };
     let will = StoredWill {
+        certificates: None,
         will: Will {
             topic: TopicName::from_static("gone/phone"),
             payload: Bytes::from_static(b"bye"),

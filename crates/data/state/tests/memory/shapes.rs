@@ -207,6 +207,7 @@ fn subscriptions(shape: Shape, replica: &mut Replica) {
 fn wills(shape: Shape, replica: &mut Replica) {
     replica.append((0..shape.rows).map(|row| {
         let will = StoredWill {
+            certificates: None,
             will: Will {
                 topic: shape.topic(row),
                 payload: vec![0; shape.payload_bytes].into(),

@@ -11,7 +11,7 @@ use crate::{Action, Effect, Rule, RuleId, Subject, Who};
 
 /// All ACL rules of the cluster, indexed so that a subject is checked only against the rules that apply to it.
 #[derive(Debug, Default)]
-pub(super) struct RuleSet {
+pub(crate) struct RuleSet {
     everybody: Trie,
     anonymous: Trie,
     users: HashMap<Box<str>, Trie, RandomState>,
@@ -28,7 +28,7 @@ struct Prefixes {
 }
 
 impl RuleSet {
-    pub(super) fn new(rules: &BTreeMap<RuleId, Rule>) -> Self {
+    pub(crate) fn new(rules: &BTreeMap<RuleId, Rule>) -> Self {
         let mut set = Self::default();
         for rule in rules.values() {
             let trie = match &rule.who {
@@ -56,7 +56,7 @@ impl RuleSet {
     }
 
     /// The effect of the matching rules on `action`, which is not `all`; `None` if none matches.
-    pub(super) fn verdict(
+    pub(crate) fn verdict(
         &self,
         subject: &Subject,
         action: Action,
@@ -80,7 +80,7 @@ impl RuleSet {
     }
 
     /// Whether a rule about the subject allows `action`, whatever the topic.
-    pub(super) fn has_allow(&self, subject: &Subject, action: Action) -> bool {
+    pub(crate) fn has_allow(&self, subject: &Subject, action: Action) -> bool {
         let allow = Effects::of(Effect::Allow, action);
         self.about(subject).any(|trie| trie.has(allow))
     }

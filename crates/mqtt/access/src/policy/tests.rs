@@ -192,8 +192,6 @@ fn cluster_rules_cannot_add_to_an_exhaustive_acl() {
     let anna = bringing(vec![own_rule(&allow("a")), own_rule(&allow("b"))], true);
     let allowed = ["a", "b", "c"].map(|topic| policy.may_publish(&anna, topic));
     assert_eq!(allowed, [true, false, false]);
-    assert!(!policy.may_publish_somewhere(&bringing(Vec::new(), true)));
-    assert!(policy.may_publish_somewhere(&bringing(Vec::new(), false)));
 }
 
 #[test]

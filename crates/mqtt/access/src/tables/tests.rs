@@ -546,7 +546,6 @@ fn other_rules_can_be_tried_without_a_change() {
     let then = now.followed_by(now.tables().with_rules([rule], &[id]).unwrap());
     assert!(now.may_publish(&anna, "a/b") && !now.may_publish(&anna, "b/a"));
     assert!(then.may_publish(&anna, "b/a") && !then.may_publish(&anna, "a/b"));
-    assert!(then.may_publish_somewhere(&anna));
     let open = now.followed_by(now.tables().with_rules([], &[id]).unwrap());
     assert!(open.is_open());
 }

@@ -25,6 +25,10 @@ magpie_config::settings! {
         /// The id of the public client that the provider has for the dashboard.
         #[setting(Equal, visibility = Public)]
         pub client_id: Option<String> = None,
+        /// The ids of further applications whose tokens are accepted, such as one for scripts. A token that names any other in `azp` is refused.
+        #[serde(deserialize_with = "magpie_config::list")]
+        #[setting(Equal, visibility = Public)]
+        pub other_client_ids: Vec<String> = Vec::new(),
         /// The audience (`aud`) that a token must name. It must differ from those in `auth.jwt_audience`.
         #[setting(Equal, visibility = Public, default_text = "same as `client_id`")]
         pub audience: Option<String> = None,

@@ -66,8 +66,59 @@ fn a_claim_decides_the_scope_and_another_the_name() {
         claims.insert("sub".to_owned(), "7".into());
         let found = operator(&config(json!({"scopes_claim": claim})), &claims);
         let expected = expected.map(|(name, scope)| (name.to_owned(), scope));
-        let expected = expected.map_err(|it| SsoRefusal::NoScope(it.to_owned()));
-        assert_eq!(found.map(|it| (it.name, it.scope)), expected, "{claims:?}");
+        let found = found
+            .map(|it| (it.name, it.scope))
+            .map_err(|it| misfit(it).name);
+        assert_eq!(found, expected.map_err(str::to_owned), "{claims:?}");
+    }
+}
+
+fn misfit(refusal: SsoRefusal) -> Misfit {
+    match refusal {
+        SsoRefusal::Misfit(it) => *it,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn each_mistake_in_the_set_up_has_a_reason_of_its_own() {
+    let config = config(json!({"client_id": "dashboard", "other_client_ids": ["scripts"]}));
+    for (claims, expected) in [
+        (json!({"groups": ["admins"], "azp": "dashboard"}), None),
+        (json!({"groups": ["admins"], "azp": "scripts"}), None),
+        (
+            json!({"groups": ["admins"], "azp": "wiki"}),
+            Some([
+                "another application",
+                r#"azp is "wiki", and sso.client_id is "dashboard""#,
+            ]),
+        ),
+        (
+            json!({"groups": ["admins"], "cid": "wiki"}),
+            Some(["another application", "cid"]),
+        ),
+        (
+            json!({"roles": ["admins"]}),
+            Some(["lacks the claim", r#""roles""#]),
+        ),
+        (json!({"groups": []}), Some(["lists no group", "[]"])),
+        (
+            json!({"groups": {"admins": 1}}),
+            Some(["neither a text nor a list", "groups"]),
+        ),
+        (
+            json!({"groups": ["/admins"]}),
+            Some(["no group that sso.scopes lists", r#"["/admins"]"#]),
+        ),
+    ] {
+        let mut claims = claims.as_object().cloned().unwrap();
+        claims.insert("sub".to_owned(), "7".into());
+        match (operator(&config, &claims).map_err(misfit), expected) {
+            (Ok(_), None) => {}
+            (Err(it), Some([why, details]))
+                if it.why.contains(why) && it.details.contains(details) => {}
+            (found, _) => panic!("{claims:?} gives {found:?}"),
+        }
     }
 }
 

@@ -38,13 +38,6 @@ impl Connection {
         }
     }
 
-    /// Sets whether `$chats/` is reserved. A SUBSCRIBE to it then asks for notices, and creates no subscription.
-    pub fn reserve_chats(&mut self, is_reserved: bool) {
-        if let State::Established(established) = &mut self.state {
-            established.reserves_chats = is_reserved;
-        }
-    }
-
     /// The topic of a PUBLISH that was not handled yet, also if it has only an alias. The caller can tell a request by it.
     #[must_use]
     pub fn topic_of<'a>(&'a self, publish: &'a Publish) -> Option<&'a TopicName> {
@@ -83,13 +76,5 @@ impl Connection {
     #[must_use]
     pub fn is_resumed(&self) -> bool {
         matches!(&self.state, State::Established(it) if it.is_resumed)
-    }
-
-    /// Sets whether `$history/` is reserved for requests. A SUBSCRIBE to it is then granted without creating a subscription: responses need none, and no
-    /// other message must be mistaken for a response. It also makes `$from/` the prefix of a replay, in SUBSCRIBE and UNSUBSCRIBE.
-    pub fn reserve_history(&mut self, is_reserved: bool) {
-        if let State::Established(established) = &mut self.state {
-            established.reserves_history = is_reserved;
-        }
     }
 }

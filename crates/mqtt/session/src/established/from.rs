@@ -7,19 +7,14 @@ use super::Established;
 const PREFIX: &str = "$from/";
 
 impl Established {
-    /// Splits a filter into the subscription's own and the starting point, if the prefix is reserved. The node interprets the starting point.
+    /// Splits a filter into the subscription's own and the starting point. The node interprets the starting point.
     ///
     /// # Errors
     /// The Reason Code for SUBACK, if no filter follows the prefix or the filter is shared.
     pub(super) fn split_from(
-        &self,
         filter: &TopicFilter,
     ) -> Result<(TopicFilter, Option<Text>), ReasonCode> {
-        let Some(rest) = filter
-            .filter()
-            .strip_prefix(PREFIX)
-            .filter(|_| self.reserves_history)
-        else {
+        let Some(rest) = filter.filter().strip_prefix(PREFIX) else {
             return Ok((filter.clone(), None));
         };
         let split = rest.split_once('/').and_then(|(start, own)| {
@@ -39,7 +34,7 @@ impl Established {
 
     /// The subscription that a filter in UNSUBSCRIBE names. A subscription created before the prefix was reserved is named by its full text.
     pub(super) fn unsubscribed_by(&self, filter: TopicFilter) -> TopicFilter {
-        match self.split_from(&filter) {
+        match Self::split_from(&filter) {
             Ok((own, Some(_))) if !self.session.subscriptions.contains_key(&filter) => own,
             _ => filter,
         }

@@ -55,7 +55,7 @@ impl Established {
             Err(reason) if refuses_queue(reason) => return Err(reason),
             literal => literal,
         };
-        let group = self.split_from(group);
+        let group = Self::split_from(group);
         match group.and_then(|(group, _)| self.ask_for(group, options, id)) {
             Err(reason) => {
                 if literal.is_ok() {

@@ -149,21 +149,22 @@ impl Established {
                     continue;
                 }
             }
-            let request = if self.reserves_history && history_topic(filter.as_str()).is_some()
-                || self.reserves_chats && timeline_topic(filter.as_str()).is_some()
+            // Responses need no subscription, and no other message must be mistaken for one.
+            let request = if history_topic(filter.as_str()).is_some()
+                || timeline_topic(filter.as_str()).is_some()
             {
                 Err(ReasonCode::granted(QoS::AtMostOnce))
-            } else if self.reserves_history && filter.as_str() == LIVE_TOPIC {
+            } else if filter.as_str() == LIVE_TOPIC {
                 self.terms.wants_live = true;
                 Err(ReasonCode::granted(options.qos.min(self.limits.qos_max)))
             } else if filter.as_str() == CAUGHT_UP_TOPIC {
                 self.terms.wants_caught_up = true;
                 Err(ReasonCode::granted(QoS::AtMostOnce))
-            } else if self.reserves_chats && chat_topic(filter.as_str()).is_some() {
+            } else if chat_topic(filter.as_str()).is_some() {
                 self.listens_to_chats = true;
                 Err(ReasonCode::granted(QoS::AtMostOnce))
             } else {
-                self.split_from(&filter).and_then(|(filter, from)| {
+                Self::split_from(&filter).and_then(|(filter, from)| {
                     if from.is_some() {
                         // The replay includes the retained messages of its time range.
                         options.retain_handling = RetainHandling::DoNotSend;

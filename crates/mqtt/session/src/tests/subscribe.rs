@@ -300,7 +300,6 @@ fn a_queue_without_room_for_its_group_takes_no_slot() {
 #[test]
 fn a_queue_whose_group_is_invalid_is_refused() {
     let mut driver = Driver::connected(ProtocolVersion::V5);
-    driver.connection.reserve_history(true);
     let outputs = driver.packet(plain(1, &["$queue/$from/0/jobs"]));
     let expected = suback(1, &[ReasonCode::SharedSubscriptionsNotSupported]);
     assert_eq!(outputs, [Output::Send(expected)]);

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use magpie_config::Problem;
-use magpie_tls::{CertificateNames, ClientCas, provider};
+use magpie_tls::{CertificateNames, ClientCas, Unverified, provider};
 use parking_lot::Mutex;
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
 use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
@@ -14,7 +14,7 @@ use tokio_rustls::rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
 };
 
-use super::refusal::blame_key;
+use super::refusal::{blame_key, signer_is_no_ca};
 use crate::listener_config::ClientCertificate;
 
 /// The settings for client certificates of one section of the configuration.
@@ -121,13 +121,15 @@ impl ClientCertVerifier for Verification {
     ) -> Result<ClientCertVerified, Error> {
         let ClientVerifier { chains, cas, .. } = &*self.verifier;
         let chain = cas.verify(end_entity, intermediates, now);
-        let is_valid = chain.is_some();
+        let refusal = chain.as_ref().err().copied();
         *self.presented.lock() = Some(CertificateNames {
             chain: chain.unwrap_or_default(),
             ..magpie_tls::names(end_entity)
         });
-        if is_valid {
-            return Ok(ClientCertVerified::assertion());
+        match refusal {
+            None => return Ok(ClientCertVerified::assertion()),
+            Some(Unverified::SignerIsNoCa) => return Err(signer_is_no_ca()),
+            Some(Unverified::Other) => {}
         }
         // rustls names the cause for the client's alert. If it finds none, every path is revoked.
         chains.verify_client_cert(end_entity, intermediates, now)?;

@@ -33,6 +33,9 @@ pub fn why_certificate_refused(error: &io::Error) -> Option<&'static str> {
         CertificateError::Other(OtherError(other)) if other.is::<WrongKey>() => {
             "the client's private key does not belong to its certificate"
         }
+        CertificateError::Other(OtherError(other)) if other.is::<SignerIsNoCa>() => {
+            "the client certificate is signed by a certificate of tls_client_ca that is not a CA"
+        }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "the client certificate is not for clients"
         }
@@ -66,6 +69,14 @@ pub(super) fn blame_key(error: Error, certificate: &[u8]) -> Error {
     };
     CertificateError::Other(cause).into()
 }
+
+pub(super) fn signer_is_no_ca() -> Error {
+    CertificateError::Other(OtherError(Arc::new(SignerIsNoCa))).into()
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("its issuer is not a CA")]
+struct SignerIsNoCa;
 
 #[derive(Debug, thiserror::Error)]
 #[error("the RSA key is too short")]

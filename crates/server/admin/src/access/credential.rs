@@ -38,12 +38,24 @@ const DIAGNOSTIC: [&str; 7] = [
     "/api/v1/whoami",
 ];
 
+/// A proxy that sets one of these reveals that its request is not from this machine.
+const OF_PROXIES: [&str; 6] = [
+    "forwarded",
+    "via",
+    "x-forwarded-for",
+    "x-forwarded-host",
+    "x-forwarded-proto",
+    "x-real-ip",
+];
+
 /// A request extension with the token or key that the request presented.
 #[derive(Clone)]
 pub(crate) struct Credential {
     access: Access,
-    /// Empty if there is none.
+    /// Empty if there is none, or if its scheme is unknown.
     offered: Vec<u8>,
+    is_anonymous: bool,
+    is_forwarded: bool,
     /// The quoted `Host` header, unless it names this machine.
     foreign_host: Option<String>,
     is_diagnostic: bool,
@@ -54,6 +66,8 @@ impl Credential {
         Self {
             access,
             offered: offered(headers).unwrap_or_default(),
+            is_anonymous: !headers.contains_key(AUTHORIZATION),
+            is_forwarded: OF_PROXIES.iter().any(|it| headers.contains_key(*it)),
             foreign_host: foreign_host(headers),
             is_diagnostic: DIAGNOSTIC.contains(&path),
         }
@@ -88,7 +102,7 @@ impl Credential {
     /// Returns the key, which stands for a person after a single sign-on, or `None` if the request needs no key to be `admin`.
     pub(super) async fn check(&self) -> Result<Option<Arc<ApiKey>>, Refusal> {
         let access = &self.access;
-        if access.tokens.matches(&self.offered) {
+        if access.tokens.matches(&self.offered) || access.local_token.matches(&self.offered) {
             return Ok(None);
         }
         if ApiKey::is_secret(&self.offered) {
@@ -106,24 +120,44 @@ impl Credential {
         if access.tokens.is_set() {
             return Err(Refusal::Token);
         }
-        if access.is_loopback {
-            return match &self.foreign_host {
-                Some(host) => Err(Refusal::OtherSite(format!(
-                    "this request is for the host {host}, and without an API token only localhost is served: behind a proxy, start the node with \
-                     --api-token-file or MAGPIE_API_TOKEN"
-                ))),
-                None => Ok(None),
-            };
+        let has_keys = self.has_keys();
+        let is_guarded = has_keys == Some(true) || access.sso.is_some();
+        if !access.is_loopback && !is_guarded {
+            return Err(Refusal::Closed);
         }
-        let has_keys = access.state.member_cluster().is_ok_and(|cluster| {
-            let policy = Arc::clone(&cluster.access.policy().borrow());
-            policy.tables().api_keys().next().is_some()
-        });
-        Err(if has_keys || access.sso.is_some() {
-            Refusal::Token
-        } else {
-            Refusal::Closed
-        })
+        if !self.is_anonymous {
+            return Err(Refusal::Token);
+        }
+        if is_guarded && !(access.is_loopback && access.trusts_loopback) {
+            return Err(Refusal::Anonymous);
+        }
+        if self.is_forwarded {
+            return Err(Refusal::Forwarded);
+        }
+        if let Some(host) = &self.foreign_host {
+            return Err(Refusal::OtherSite(format!(
+                "this request is for the host {host}, and without a credential only localhost is served: behind a proxy, add an API key, or start the \
+                 node with --api-token-file or MAGPIE_API_TOKEN"
+            )));
+        }
+        if has_keys.is_none() && !access.trusts_loopback && !self.is_diagnostic {
+            return Err(Refusal::Unconfirmed);
+        }
+        Ok(None)
+    }
+
+    /// Whether the cluster has an API key, which may have expired; `None` until the node knows.
+    fn has_keys(&self) -> Option<bool> {
+        let cluster = self.access.state.cluster().ok()?;
+        let has_any = cluster
+            .access
+            .policy()
+            .borrow()
+            .tables()
+            .api_keys()
+            .next()
+            .is_some();
+        (has_any || cluster.access.is_policy_known() || !cluster.is_member()).then_some(has_any)
     }
 
     async fn find_key(&self) -> Result<Arc<ApiKey>, Refusal> {

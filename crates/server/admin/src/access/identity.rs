@@ -17,7 +17,9 @@ use crate::error::ApiError;
 pub(crate) struct Identity {
     /// `None` for the API token, and on loopback without a token.
     pub(crate) key: Option<Arc<ApiKey>>,
-    pub(super) caller: Option<Caller>,
+    /// Whether only the existence of API keys makes this node ask for a credential on loopback.
+    pub(crate) keys_guard_loopback: bool,
+    pub(crate) caller: Option<Caller>,
     pub(super) path: String,
 }
 

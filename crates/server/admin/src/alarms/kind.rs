@@ -82,6 +82,7 @@ pub(crate) enum Kind {
     SinkPaused,
     SinkRefused,
     SinkSuspended,
+    SinkWithoutSource,
     SlowClientsDisconnected,
     SplitCluster,
     UnderReplicated,

@@ -33,7 +33,30 @@ pub(crate) async fn of_sinks(cluster: &Cluster, status: &Status) -> Vec<Alarm> {
             now_ms,
         )
     };
-    cluster.sinks.all().iter().flat_map(of).collect()
+    let without_source = |sink: &Sink| {
+        let text = format!("Sink {} {}", sink.name, missing_source(cluster, sink)?);
+        Some(Alarm::about_cluster(
+            Kind::SinkWithoutSource,
+            Severity::Warning,
+            text,
+        ))
+    };
+    let sinks = cluster.sinks.all();
+    let alarms = sinks
+        .iter()
+        .flat_map(|it| of(it).into_iter().chain(without_source(it)));
+    alarms.collect()
+}
+
+/// Says so if a filter of the sink selects only events that are off.
+pub(crate) fn missing_source(cluster: &Cluster, sink: &Sink) -> Option<String> {
+    sink.topic_filters().find_map(|filter| {
+        let setting = cluster.missing_event_source(&filter)?;
+        Some(format!(
+            "gets no events from {:?}: set {setting}",
+            filter.as_str()
+        ))
+    })
 }
 
 fn of_sink(sink: &Sink, report: Option<&SinkStatus>, now_ms: u64) -> Vec<Alarm> {

@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use axum::{Extension, Json};
 use magpie_access::Scope::{Admin, Read};
 use magpie_access::{Change, Changed, RULES_MAX, Rule, RuleId};
+use magpie_state::Version;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -250,12 +251,17 @@ async fn replace(
     Body(Replacement(body)): Body<Replacement>,
 ) -> Result<(Extension<Details>, Json<AclRule>), ApiError> {
     let rule = rule_of(body)?;
-    state.current_cluster().await?;
+    let cluster = state.current_cluster().await?;
     let old = state.policy()?.tables().rules().get(&RuleId(id)).cloned();
     if old.as_ref().is_some_and(|old| *old != rule) {
-        let change = Change::ReplaceRules {
-            rules: vec![rule.clone()],
-            remove: vec![RuleId(id)],
+        let (id, rule) = (RuleId(id), rule.clone());
+        // Only the first of two simultaneous edits may take effect.
+        let change = match cluster.allows(Version::RULE_REPLACEMENT) {
+            true => Change::ReplaceRule { id, rule },
+            false => Change::ReplaceRules {
+                rules: vec![rule],
+                remove: vec![id],
+            },
         };
         state.change_access(change).await?;
     }

@@ -12,6 +12,7 @@ use magpie_cluster::Clock;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::confirmation::Confirmation;
 use super::page::Page;
 use crate::access::Identity;
 use crate::audit::{Details, Target};
@@ -19,6 +20,9 @@ use crate::error::ApiError;
 use crate::extract::{Body, Path, Query};
 use crate::route::{Route, int64};
 use crate::state::SharedState;
+
+/// The risk of removing the last key.
+pub(super) const WITHOUT_KEYS: &str = "without any API key, every request from the node's machine is that of an administrator, also one through a proxy";
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -36,10 +40,12 @@ pub(super) fn routes() -> Vec<Route> {
         Route::delete("/api-keys/{name}", remove)
             .scopes(&[Admin])
             .audited("api-key.remove")
+            .with_query()
             .doc("removeApiKey", "Revoke an API key")
             .parameter("name", "The name of the key.")
             .response(204, "Within a second, all nodes refuse the key and abort its open streams.")
-            .response(404, "There is no such key."),
+            .response(404, "There is no such key.")
+            .response(409, "It is the last key, and the node would serve loopback without a credential, which needs `confirm`."),
         Route::get("/whoami", whoami)
             .scopes(&Scope::ALL)
             .doc("getCaller", "Get the name and the scope of the caller's key")
@@ -169,8 +175,22 @@ async fn add(
 
 async fn remove(
     State(state): State<SharedState>,
+    Extension(identity): Extension<Identity>,
     Path(name): Path<String>,
+    Query(Confirmation { confirm }): Query<Confirmation>,
 ) -> Result<StatusCode, ApiError> {
+    if identity.keys_guard_loopback && !confirm {
+        state.current_cluster().await?;
+        if state
+            .policy()?
+            .tables()
+            .api_keys()
+            .map(|it| &it.name)
+            .eq([&name])
+        {
+            return Err(ApiError::unconfirmed(WITHOUT_KEYS));
+        }
+    }
     let absent = ApiError::not_found(format!("there is no API key \"{name}\""));
     let removed = state.change_access(Change::RemoveApiKey { name }).await?;
     removed.ok_or(absent)?;

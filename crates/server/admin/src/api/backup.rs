@@ -110,6 +110,9 @@ pub struct BaseBackup {
     pub name: String,
     /// The cluster that it is from.
     pub cluster_id: String,
+    /// Its id. Without one that the cluster knows, the new backup is a full one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
     /// For each partition, the log index at which it ends.
     pub indexes: Vec<u64>,
     /// The same for the chain's full backup. The node does not use it.
@@ -121,6 +124,7 @@ impl BaseBackup {
         let Self {
             name,
             cluster_id,
+            id,
             indexes,
             full_indexes: _,
         } = self;
@@ -132,6 +136,7 @@ impl BaseBackup {
         Ok(BackupBase {
             cluster: parse_cluster(&cluster_id, "base.cluster_id")?,
             name,
+            id,
             indexes,
         })
     }

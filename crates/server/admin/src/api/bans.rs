@@ -119,6 +119,11 @@ async fn add(
         (Some(for_s), None) => Some(clock.later_ms().saturating_add(for_s.saturating_mul(1000))),
         (None, until_ms) => until_ms,
     };
+    if new.for_s == Some(0) || new.until_ms.is_some_and(|it| it <= clock.later_ms()) {
+        let why = "the ban would have expired at once: give it a later end, or none for a permanent ban. `magpie ctl ban remove` lifts a ban";
+        let field = new.for_s.map_or("until_ms", |_| "for_s");
+        return Err(ApiError::bad_request(&why).field(field));
+    }
     let ban = magpie_access::Ban {
         reason: new.reason,
         until_ms,

@@ -23,7 +23,8 @@ use crate::state::SharedState;
 const UNREAD_USERS_MAX: usize = 1000;
 
 const NAME: &str = "The user name.";
-const NOT_ENABLED: &str = "`cluster.chats` is not set.";
+const NOT_ENABLED: &str =
+    "Chats are off: no history rule has `chats`, and `cluster.chats` is not set.";
 
 pub(super) fn routes() -> Vec<Route> {
     vec![

@@ -60,7 +60,7 @@ pub(super) fn routes() -> Vec<Route> {
             .doc("applyConfiguration", "Make the cluster match a configuration. If the request is interrupted, repeat it.")
             .response(200, "The differences that there were.")
             .response(400, INVALID)
-            .response(409, "A change needs `confirm`.")
+            .response(409, "A change needs `confirm`, or an ACL rule that the configuration narrows needs `prune`.")
             .response(422, "The destination of a sink cannot be reached. Nothing was changed."),
     ]
 }
@@ -232,8 +232,16 @@ async fn compare<'a>(
     if let Some(section) = &wanted.settings {
         settings::compare(&mut plan, section).await?;
     }
-    if let Some(rules) = &wanted.acl {
-        acl::compare(&mut plan, rules).await?;
+    let declares_chats = wanted
+        .history
+        .iter()
+        .flatten()
+        .any(|(_, it)| it["chats"] == true);
+    // Chats are only for their members, so they close an open cluster.
+    let closing = (declares_chats && plan.policy.is_open()).then_some(&[][..]);
+    if let Some(rules) = wanted.acl.as_deref().or(closing) {
+        let has_chats = declares_chats || history::keeps_chats(&plan, wanted.history.as_ref());
+        acl::compare(&mut plan, rules, has_chats).await?;
     }
     if let Some(section) = &wanted.history {
         history::compare(&mut plan, section).await?;
@@ -245,7 +253,7 @@ async fn compare<'a>(
         users::compare(&mut plan, section).await?;
     }
     if let Some(section) = &wanted.api_keys {
-        api_keys::compare(&mut plan, section, identity.key_name())?;
+        api_keys::compare(&mut plan, section, identity)?;
     }
     plan.warn_of_lockout()?;
     Ok(plan)

@@ -6,7 +6,7 @@ use magpie_access::Scope::Read;
 use magpie_access::{Action, Effect, Policy, Subject, check_name, needs_a_rule};
 use magpie_broker::{Login, queue_group};
 use magpie_codec::{Text, TopicFilter, TopicName};
-use magpie_state::{TopicMembership, VisibleHistory, any_covering};
+use magpie_state::{HistoryRule, TopicMembership, VisibleHistory, any_covering};
 use serde::{Deserialize, Serialize};
 
 use super::acl;
@@ -109,11 +109,13 @@ async fn explain(
         let topics = group.filter();
         answer = answer.with_group(by_rules(&policy, &subject, action, topics), topics);
     }
-    if action == Action::Publish && state.node()?.history().reserves_for_notices(&filter) {
-        answer = Explanation::without_rules(
-            false,
-            "only nodes publish below $from/ while a history rule exists",
-        );
+    if action == Action::History {
+        let asked = TopicFilter::try_from(filter.as_str());
+        let is_kept =
+            |it: &HistoryRule| asked.as_ref().is_ok_and(|asked| asked.overlaps(&it.filter));
+        if !cluster.history.rules().iter().any(is_kept) {
+            answer.why += ", but no history rule keeps its messages: see `magpie ctl history set`";
+        }
     }
     let ban = policy.name_ban(
         &subject.client_id,
@@ -221,6 +223,9 @@ fn by_rules(policy: &Policy, subject: &Subject, action: Action, filter: &str) ->
     }
     if action == Action::Publish && filter.starts_with("$events/") {
         return decided(false, "only nodes publish below $events/");
+    }
+    if action == Action::Publish && filter.starts_with("$from/") {
+        return decided(false, "only nodes publish below $from/");
     }
     if subject.is_superuser {
         return decided(true, "no rule applies to a superuser");

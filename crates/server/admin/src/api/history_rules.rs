@@ -4,15 +4,19 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use magpie_access::Scope::{Admin, Backend, Read};
-use magpie_cluster::{Cluster, HistoryUsage};
-use magpie_codec::TopicFilter;
+use magpie_access::{Change, Rule, Subject};
+use magpie_cluster::{Cluster, Error, HistoryUsage};
+use magpie_codec::{Text, TopicFilter};
+use magpie_state::control::Requirement;
 use magpie_state::{HistoryChange, Restrictions};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::confirmation::Confirmation;
 use crate::audit::Details;
 use crate::error::ApiError;
-use crate::extract::{Body, Path};
+use crate::extract::{Body, Path, Query};
+use crate::protection;
 use crate::route::Route;
 use crate::state::SharedState;
 
@@ -28,20 +32,23 @@ pub(super) fn routes() -> Vec<Route> {
         Route::put("/history-rules/{filter}", set)
             .scopes(&[Admin])
             .audited("history.set")
+            .with_query()
             .doc(
                 "setHistoryRule",
                 "Keep the QoS 1 and 2 messages of a topic filter, or change the limits of its rule. Lower limits delete the history beyond them.",
             )
             .parameter("filter", "The topic filter.")
             .response(200, "The rule is in force: history keeps the matching QoS 1 and 2 messages from now on, except those in `direct_filters`. With `qos0`, it keeps the QoS 0 messages too.")
-            .response(409, "The cluster has 32 rules."),
+            .response(409, "The cluster has 32 rules, `chats` needs a newer data format, or `close` needs `confirm`."),
         Route::delete("/history-rules/{filter}", remove)
             .scopes(&[Admin])
             .audited("history.remove")
+            .with_query()
             .doc("removeHistoryRule", "Remove a history rule, and delete its history")
             .parameter("filter", "The topic filter, exactly as it was set.")
             .response(204, "The history is hidden, and each node is deleting its files.")
-            .response(404, "There is no such rule."),
+            .response(404, "There is no such rule.")
+            .response(409, "The rule has `chats` and the cluster has memberships, which needs `confirm`."),
     ]
 }
 
@@ -63,6 +70,9 @@ pub struct HistoryRule {
     pub for_s: u64,
     /// The budget of one copy of the history. Each partition has an equal share, and drops its oldest messages beyond that.
     pub bytes_max: u64,
+    /// Whether its topics are chats.
+    #[serde(default)]
+    pub chats: bool,
     /// How long a sender may edit or delete a message, in seconds; 0 if edits are not enabled.
     pub edit_within_s: u64,
     /// Whether an erasure publishes a notice, so that devices can remove their copies.
@@ -86,6 +96,22 @@ pub struct HistoryRule {
     pub warnings: Vec<String>,
 }
 
+/// The query that sets a history rule.
+#[derive(Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct SetParams {
+    /// With `chats`, first adds the ACL rule `allow subscribe $chats/#` to a cluster that has none,
+    /// so that only members can use a chat.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[cfg_attr(test, schemars(!skip_serializing_if))]
+    pub close: bool,
+    /// Closes the cluster even if it has clients or sessions, which lose their access.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[cfg_attr(test, schemars(!skip_serializing_if))]
+    pub confirm: bool,
+}
+
 /// The request that sets a history rule.
 #[derive(Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(description = ""))]
@@ -95,6 +121,10 @@ pub struct HistoryLimits {
     pub for_s: u64,
     /// The budget of one copy of the history, 4 KiB to 1 PiB. By default 10 GiB for a new rule, and unchanged for an existing one.
     pub bytes_max: Option<u64>,
+    /// Makes the topics chats, and turns chats on in the cluster. Setting it gives those of
+    /// `edit_within_s`, `announce_erasures`, `only_stored` and `user_bytes_per_day` that are off and
+    /// not named a safe value. By default false for a new rule, and unchanged for an existing one.
+    pub chats: Option<bool>,
     /// Enables edits and deletes: how long a sender may make them, in seconds; 0 disables them. By default 0 for a new rule, and unchanged for an
     /// existing one.
     pub edit_within_s: Option<u64>,
@@ -136,30 +166,48 @@ async fn list(State(state): State<SharedState>) -> Result<Json<HistoryRuleList>,
 async fn set(
     State(state): State<SharedState>,
     Path(filter): Path<String>,
+    Query(params): Query<SetParams>,
     Body(limits): Body<HistoryLimits>,
 ) -> Result<(Extension<Details>, Json<HistoryRule>), ApiError> {
     let parsed = stored_filter(&filter).map_err(|error| error.field("filter"))?;
     let limits = limits.checked()?;
     let cluster = state.current_cluster().await?;
-    let rule = limits.applied_to(find(cluster, &filter).as_ref(), parsed);
-    let details = limits_of(&rule);
+    let rule = limits.applied_to(cluster, find(cluster, &filter).as_ref(), parsed)?;
+    let mut details = limits_of(&rule);
+    let closes = params.close && limits.chats == Some(true) && state.policy()?.is_open();
+    if closes {
+        if !params.confirm
+            && let Some(risk) = protection::risk_of_closing(cluster).await?
+        {
+            return Err(ApiError::unconfirmed(risk));
+        }
+        let rule = Rule::closing();
+        details["acl"] = json!(rule);
+        state.change_access(Change::AddRule { rule }).await?;
+    }
     cluster.history.change(change_to(cluster, &rule)).await?;
     let rule = find(cluster, &filter)
         .ok_or_else(|| ApiError::new(StatusCode::CONFLICT, "another request removed the rule"))?;
-    Ok((
-        Extension(Details(details)),
-        Json(describe_new(cluster, &rule)),
-    ))
+    let mut described = describe_new(cluster, &rule);
+    described.warnings.extend(closes.then(|| {
+        format!(
+            "the first ACL rule was added, \"{}\": clients now need credentials, and may use only what a rule, a membership or their token allows",
+            Rule::closing()
+        )
+    }));
+    Ok((Extension(Details(details)), Json(described)))
 }
 
 async fn remove(
     State(state): State<SharedState>,
     Path(filter): Path<String>,
+    Query(Confirmation { confirm }): Query<Confirmation>,
 ) -> Result<StatusCode, ApiError> {
     let cluster = state.current_cluster().await?;
-    if find(cluster, &filter).is_none() {
-        let what = format!("there is no history rule \"{filter}\"");
-        return Err(ApiError::not_found(what));
+    let absent = || ApiError::not_found(format!("there is no history rule \"{filter}\""));
+    let rule = find(cluster, &filter).ok_or_else(absent)?;
+    if let Some(risk) = protection::risk_of_removing(cluster, &rule).filter(|_| !confirm) {
+        return Err(ApiError::unconfirmed(risk));
     }
     let change = HistoryChange::Remove { filter };
     cluster.history.change(change).await?;
@@ -170,10 +218,11 @@ impl HistoryLimits {
     /// The rule with these limits, and otherwise with those of `known`, or the defaults.
     pub(super) fn applied_to(
         &self,
+        cluster: &Cluster,
         known: Option<&magpie_state::HistoryRule>,
         filter: TopicFilter,
-    ) -> magpie_state::HistoryRule {
-        let known = known.cloned().unwrap_or(magpie_state::HistoryRule {
+    ) -> Result<magpie_state::HistoryRule, ApiError> {
+        let mut known = known.cloned().unwrap_or(magpie_state::HistoryRule {
             id: 0,
             filter,
             retention_s: 0,
@@ -181,14 +230,28 @@ impl HistoryLimits {
             created_ms: 0,
             edit_within_s: 0,
             announces_erasures: false,
+            has_chats: false,
             stores_qos0: false,
             user_bytes_per_day: 0,
             restrictions: Restrictions::default(),
         });
+        known.retention_s = self.for_s;
+        known.bytes_max = self.bytes_max.unwrap_or(known.bytes_max);
+        if self.chats == Some(true) && !known.has_chats {
+            if !cluster.allows(Requirement::CHAT_RULES.version) {
+                return Err(Error::TooNew(Requirement::CHAT_RULES).into());
+            }
+            (known.announces_erasures, known.restrictions.only_stored) = (true, true);
+            if known.edit_within_s == 0 {
+                known.edit_within_s = magpie_state::HistoryRule::CHAT_EDIT_WINDOW_S;
+            }
+            if known.user_bytes_per_day == 0 {
+                known.user_bytes_per_day = known.chat_quota(cluster.partitions());
+            }
+        }
         let intervals_s = self.expiry_intervals_s.as_ref();
-        magpie_state::HistoryRule {
-            retention_s: self.for_s,
-            bytes_max: self.bytes_max.unwrap_or(known.bytes_max),
+        Ok(magpie_state::HistoryRule {
+            has_chats: self.chats.unwrap_or(known.has_chats),
             edit_within_s: self.edit_within_s.unwrap_or(known.edit_within_s),
             announces_erasures: self.announce_erasures.unwrap_or(known.announces_erasures),
             stores_qos0: self.qos0.unwrap_or(known.stores_qos0),
@@ -200,7 +263,7 @@ impl HistoryLimits {
                     .clone(),
             },
             ..known
-        }
+        })
     }
 
     pub(super) fn checked(mut self) -> Result<Self, ApiError> {
@@ -248,8 +311,11 @@ pub(super) fn limits_of(rule: &magpie_state::HistoryRule) -> Value {
     if rule.stores_qos0 {
         limits["qos0"] = json!(true);
     }
-    if rule.restrictions.only_stored {
-        limits["only_stored"] = json!(true);
+    if rule.has_chats {
+        limits["chats"] = json!(true);
+    }
+    if rule.restrictions.only_stored || rule.has_chats {
+        limits["only_stored"] = json!(rule.restrictions.only_stored);
     }
     if !rule.restrictions.expiry_intervals_s.is_empty() {
         limits["expiry_intervals_s"] = json!(rule.restrictions.expiry_intervals_s);
@@ -273,6 +339,13 @@ pub(super) fn describe_new(cluster: &Cluster, rule: &magpie_state::HistoryRule) 
         described
             .warnings
             .extend(quota_warning(rule, cluster.partitions()));
+    }
+    let stranger = Subject::user(Text::default(), Text::default());
+    let policy = cluster.access.policy().borrow().clone();
+    if rule.has_chats && policy.may_subscribe(&stranger, rule.filter.as_str()) {
+        let what =
+            "the ACL lets clients that are not members read these chats: see `magpie ctl acl list`";
+        described.warnings.push(what.to_owned());
     }
     described
 }
@@ -307,6 +380,7 @@ fn describe(cluster: &Cluster, rule: &magpie_state::HistoryRule) -> HistoryRule 
         filter: rule.filter.as_str().to_owned(),
         for_s: rule.retention_s,
         bytes_max: rule.bytes_max,
+        chats: rule.has_chats,
         edit_within_s: rule.edit_within_s,
         announce_erasures: rule.announces_erasures,
         qos0: rule.stores_qos0,
@@ -322,9 +396,7 @@ fn describe(cluster: &Cluster, rule: &magpie_state::HistoryRule) -> HistoryRule 
 
 /// Warns if one user can fill more than a quarter of a partition's share of the budget.
 fn quota_warning(rule: &magpie_state::HistoryRule, partitions: u16) -> Option<String> {
-    // The period can begin just before a quota is renewed.
-    let days = rule.retention_s.div_ceil(86_400) + 1;
-    let safe = rule.bytes_max / u64::from(partitions.max(1)) / 4 / days;
+    let safe = rule.safe_quota(partitions);
     if (1..=safe).contains(&rule.user_bytes_per_day) {
         return None;
     }

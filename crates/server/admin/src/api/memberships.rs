@@ -1,6 +1,7 @@
 //! `/memberships` and `/users/{name}/memberships`: the groups of users. A group is a topic filter.
 
 mod groups;
+mod journal;
 mod lists;
 
 use std::collections::HashSet;
@@ -22,6 +23,7 @@ use magpie_state::{
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::access::Identity;
 use crate::audit::Details;
 use crate::error::{ApiError, CLUSTER_REFUSES};
 use crate::extract::{Body, LIST_BYTES_MAX, OptionalBody, Path, nullable};
@@ -49,7 +51,7 @@ pub(super) fn routes() -> Vec<Route> {
             .parameter("name", NAME)
             .parameter("filter", FILTER)
             .response(200, IN_EFFECT)
-            .response(409, "A limit on memberships is reached, or clients must log in but there is no ACL rule.")
+            .response(409, "A limit on memberships is reached, clients must log in but there is no ACL rule, or chats are on and no history rule keeps this one.")
             .response(503, UNCONFIRMED),
         Route::delete("/users/{name}/memberships/{filter}", delete)
             .scopes(&[Backend])
@@ -66,7 +68,7 @@ pub(super) fn routes() -> Vec<Route> {
             .body_bytes_max(LIST_BYTES_MAX)
             .doc("changeMemberships", "Add and remove up to 1,000 memberships. The changes are independent: one that exceeds a limit is listed under `refused`.")
             .response(200, "The changes are in effect, except for the refused ones.")
-            .response(409, "Clients must log in but there is no ACL rule.")
+            .response(409, "Clients must log in but there is no ACL rule, or chats are on and no history rule keeps one of these. Nothing was changed.")
             .response(503, UNCONFIRMED),
         Route::get("/users/{name}/memberships", lists::of_user)
             .scopes(&[Read, Backend])
@@ -275,11 +277,12 @@ type Reported = Result<(Extension<Details>, Json<MembershipReport>), ApiError>;
 
 async fn put(
     State(state): State<SharedState>,
+    Extension(identity): Extension<Identity>,
     Path((name, filter)): Path<(String, String)>,
     OptionalBody(options): OptionalBody<Options>,
 ) -> Reported {
     let change = parse_change(&state, ("name", &name), &filter, Some(options))?;
-    let report = apply(&state, &[change]).await?;
+    let report = apply(&state, &identity, &[change]).await?;
     if let Some(refused) = report.refused.first() {
         return Err(magpie_cluster::Error::Refused(refused.error.clone()).into());
     }
@@ -288,14 +291,18 @@ async fn put(
 
 async fn delete(
     State(state): State<SharedState>,
+    Extension(identity): Extension<Identity>,
     Path((name, filter)): Path<(String, String)>,
 ) -> Reported {
     let change = parse_change(&state, ("name", &name), &filter, None)?;
-    Ok(apply(&state, &[change]).await?.audited(json!({})))
+    Ok(apply(&state, &identity, &[change])
+        .await?
+        .audited(json!({})))
 }
 
 async fn change_many(
     State(state): State<SharedState>,
+    Extension(identity): Extension<Identity>,
     Body(body): Body<MembershipChanges>,
 ) -> Reported {
     let MembershipChanges { add, remove } = body;
@@ -341,20 +348,25 @@ async fn change_many(
         }
         changes.push(change);
     }
-    Ok(apply(&state, &changes).await?.audited(details))
+    Ok(apply(&state, &identity, &changes).await?.audited(details))
 }
 
 async fn apply(
     state: &state::State,
+    identity: &Identity,
     changes: &[MembershipRequest],
 ) -> Result<MembershipReport, ApiError> {
     let cluster = state.formed_cluster()?;
-    let may_add = |it: &MembershipRequest| {
-        it.change.options.is_some() && !matches!(it.condition, MembershipCondition::Present(_))
-    };
-    if changes.iter().any(may_add) {
+    let added = changes
+        .iter()
+        .filter(|it| !matches!(it.condition, MembershipCondition::Present(_)));
+    let added = added.filter_map(|it| Some((&it.change.filter, it.change.options?)));
+    if added.clone().next().is_some() {
         protection::check_new_memberships(state).await?;
     }
+    let chats = added.filter(|(_, options)| options.history != VisibleHistory::None);
+    protection::check_history(state, &Vec::from_iter(chats.map(|it| it.0))).await?;
+    journal::record(identity, changes);
     let outcomes = cluster.memberships.change(changes, CONFIRMED_WITHIN).await;
     let outcomes = outcomes.map_err(unconfirmed)?;
     let mut report = MembershipReport {
@@ -543,16 +555,22 @@ impl Membership {
             filter: filter.to_string(),
             publish: options.may_publish,
             qos: options.qos as u8,
-            history: match options.history {
-                VisibleHistory::Joined => HistoryAccess::Joined,
-                VisibleHistory::All => HistoryAccess::All,
-                VisibleHistory::None => HistoryAccess::None,
-            },
+            history: options.history.into(),
             receipts: options.receipts,
             joined_at_ms: start.at_ms,
             since: since.map(|id| id.text().as_str().to_owned()).collect(),
             data: texts.data.as_ref().map(String::from),
             private: texts.private.as_ref().map(String::from),
+        }
+    }
+}
+
+impl From<VisibleHistory> for HistoryAccess {
+    fn from(history: VisibleHistory) -> Self {
+        match history {
+            VisibleHistory::Joined => Self::Joined,
+            VisibleHistory::All => Self::All,
+            VisibleHistory::None => Self::None,
         }
     }
 }

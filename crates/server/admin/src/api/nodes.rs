@@ -132,7 +132,7 @@ pub struct RemoveOptions {
 }
 
 async fn list(State(state): State<SharedState>) -> Result<Json<NodeList>, ApiError> {
-    let cluster = state.cluster()?;
+    let cluster = state.member_cluster()?;
     let nodes = with_loads(cluster, cluster.status().members);
     Ok(Json(NodeList { nodes }))
 }

@@ -13,7 +13,9 @@ use axum::{Extension, Json};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use magpie_access::Scope::{Backend, Publish};
-use magpie_broker::{Accepted, Node, NotPublished, RefusalCause, is_scheduled};
+use magpie_broker::{
+    Accepted, Node, NotPublished, RefusalCause, is_request, is_reserved, is_scheduled,
+};
 use magpie_codec::{
     AmendmentKind, Message, MessageProperties, ProtocolVersion, PublishHeader, QoS, Text,
     TopicName, publish_bytes,
@@ -38,8 +40,6 @@ const KEY_BYTES_MAX: usize = 256;
 const SENDER_BYTES_MAX: usize = 1024;
 /// The header with the idempotency key of a single message.
 const KEY_HEADER: &str = "idempotency-key";
-/// Only the broker publishes to topics that begin with these.
-const RESERVED: [&str; 2] = ["$SYS/", "$events/"];
 
 // Not audited: there are too many messages to record each.
 pub(super) fn routes() -> Vec<Route> {
@@ -338,17 +338,14 @@ impl NewMessage {
             ApiError::bad_request(&"\"topic\" is not a valid topic name").field("topic")
         })?;
         identity.require_topic(&topic)?;
-        if RESERVED.iter().any(|it| topic.as_str().starts_with(it))
-            || topic.as_str() == "$caught-up"
-            || node.history().reserves_for_notices(topic.as_str())
-        {
+        if is_reserved(&topic) {
             return Err(ApiError::bad_request(&"only nodes publish to that topic").field("topic"));
         }
-        if node.history().reserves(topic.as_str()) {
+        if is_request(topic.as_str()) {
             let error = "$history/ and $chats/ are for requests of MQTT clients: use GET /api/v1/messages/{topic}, or /api/v1/users/{name}/chats";
             return Err(ApiError::bad_request(&error).field("topic"));
         }
-        if is_scheduled(cluster, &topic) {
+        if is_scheduled(&topic) {
             return Err(ApiError::bad_request(
                 &"$delayed/ is for MQTT clients: give the real topic, and \"delay_s\"",
             )
@@ -443,7 +440,12 @@ impl NewMessage {
             identity
                 .require(Backend, "an edit or a delete")
                 .map_err(|error| error.field(field.unwrap_or("user_properties")))?;
-        } else if let Some(field) = field {
+        } else if let Some(field) = field.or_else(|| {
+            cluster
+                .history
+                .has_false_claim(&message)
+                .then_some("user_properties")
+        }) {
             let error = "no history rule enables edits for this topic; `magpie ctl history set --edit-within` does";
             return Err(ApiError::new(StatusCode::CONFLICT, error).field(field));
         }

@@ -13,9 +13,11 @@ use magpie_state::{SinkPause, SinkStart};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::confirmation::Confirmation;
 use super::history_rules::{bypass_warnings, disk_warning, gap_warnings};
 use crate::audit::Details;
-use crate::error::{ApiError, CLUSTER_REFUSES};
+use crate::error::ApiError;
+use crate::extract::Query;
 use crate::extract::{Body, LIST_BYTES_MAX, Path};
 use crate::route::{Route, int64};
 use crate::state::SharedState;
@@ -46,11 +48,12 @@ pub(super) fn routes() -> Vec<Route> {
             .scopes(&[Admin])
             .body_bytes_max(LIST_BYTES_MAX)
             .audited("sink.set")
+            .with_query()
             .doc("changeSink", "Change the secrets, the destination, the condition, the template, the budget or `qos0` of a sink. Fields that are left out keep their values, and a paused sink stays paused.")
             .parameter("name", NAME)
             .response(200, "The sink continues with its backlog.")
             .response(404, ABSENT)
-            .response(409, CLUSTER_REFUSES)
+            .response(409, "Stored credentials would go to another scheme, host or port, which needs `confirm`. Or the cluster refuses the request.")
             .response(422, PROBE_FAILED),
         Route::post("/sinks/{name}/pause", pause)
             .scopes(&[Admin])
@@ -252,6 +255,7 @@ async fn add(
 async fn set(
     State(state): State<SharedState>,
     Path(name): Path<String>,
+    Query(Confirmation { confirm }): Query<Confirmation>,
     Body(settings): Body<SinkSettings>,
 ) -> Result<(Extension<Details>, Json<Sink>), ApiError> {
     settings.check_changeable()?;
@@ -262,6 +266,13 @@ async fn set(
     let sinks = cluster.sinks.all().into_iter().filter(|it| it.name == name);
     let filters = Vec::from_iter(sinks.flat_map(|it| it.filters));
     let destination = settings.applied_to(known.clone())?;
+    let kept = settings.kept_credentials(&destination).join(",");
+    if !confirm && !kept.is_empty() && origin(&known.url) != origin(&destination.url) {
+        return Err(ApiError::unconfirmed(&format!(
+            "the credentials for {} would be used for the new address too. To prevent that, give new ones, or add --clear {kept}",
+            origin(&known.url)
+        )));
+    }
     let preview = settings.preview(&destination, &filters, &cluster.clock)?;
     let destination = Some(destination).filter(|it| *it != known);
     if let Some(destination) = &destination {
@@ -280,6 +291,12 @@ async fn set(
     };
     cluster.sinks.update(&name, update).await.map_err(refusal)?;
     changed(cluster, &name, &settings, preview).await
+}
+
+/// The scheme, the hosts and the ports of a URL.
+pub(super) fn origin(url: &str) -> String {
+    let parts = Vec::from_iter(url.split(['/', '?', '#']).take(3));
+    parts.join("/").to_ascii_lowercase()
 }
 
 async fn pause(
@@ -417,6 +434,7 @@ fn describe(cluster: &Cluster, status: SinkStatus, skipped: u64) -> Sink {
     let mut warnings: Vec<_> = filters
         .flat_map(|it| bypass_warnings(cluster, &it))
         .collect();
+    warnings.extend(crate::alarms::missing_source(cluster, &sink).map(|it| format!("it {it}")));
     warnings.sort();
     warnings.dedup();
     warnings.extend(disk_warning(cluster));

@@ -126,18 +126,6 @@ async fn list(
     }))
 }
 
-/// Whether a connected client subscribes to a filter that begins with `prefix`.
-pub(super) async fn has_subscribers(cluster: &magpie_cluster::Cluster, prefix: &str) -> bool {
-    let query = FiltersQuery {
-        limit: 1,
-        after: None,
-        prefix: prefix.to_owned(),
-        search: None,
-    };
-    let parts = peer_query::all(cluster, &query).await.answers;
-    parts.iter().any(|(_, part)| !part.filters.is_empty())
-}
-
 /// One page out of the same page of each node. Whether there is more behind it.
 fn merge(parts: Vec<(String, Part)>, limit: usize) -> (Vec<Topic>, bool) {
     let mut has_more = false;

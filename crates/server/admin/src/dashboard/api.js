@@ -47,8 +47,9 @@ async function send(path, { method = 'GET', body, signal, token = sessionStorage
   if (body !== undefined) headers['content-type'] = 'application/json';
   const answer = await reach(`api/v1/${path}`, { method, headers, signal, body: body === undefined ? undefined : JSON.stringify(body) });
   if (answer.ok) return answer;
-  if (answer.status === 401 && !isLogin) {
-    sessionStorage.setItem(REFUSED, '1');
+  // A page without a credential has just added the cluster's first key if it shows a dialog. The key must stay visible.
+  if (answer.status === 401 && !isLogin && (token !== null || !document.querySelector('dialog[open]'))) {
+    if (token !== null) sessionStorage.setItem(REFUSED, '1');
     signOut();
   }
   // Only for a token of single sign-on, which is a JWT, does the node know more.

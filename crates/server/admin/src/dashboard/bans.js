@@ -64,7 +64,10 @@ export async function editBan({ target, reason, until_ms: until }) {
     submit: async (given) => {
       const route = one('bans', target ?? `${given.kind}:${given.which}`);
       const save = (note) => ask(route, { method: 'PUT', body: { reason: note, ...end(given.length, until) } });
-      return isNew ? { given, save, preview: await ask(`${route}/preview`) } : save(given.reason);
+      const preview = await ask(`${route}/preview`);
+      if (isNew) return { given, save, preview };
+      if (!preview.existing) throw new Error('This ban has been lifted, or has expired. To ban again, add a new one.');
+      return save(given.reason);
     },
   });
   return draft && isNew ? confirm(draft) : draft;

@@ -1,5 +1,6 @@
 // Questions to the person in front of the page.
 
+import { ask } from './api.js';
 import { make, tick, whileDisabled, wrong } from './dom.js';
 import { cleaned, visible } from './unseen.js';
 
@@ -43,6 +44,22 @@ export function dialog({ title, text, fields = [], yes, isDangerous = false, isN
     document.body.append(shown);
     shown.showModal();
   });
+}
+
+/**
+ * Sends a change, and sends it again if the node names a risk that the operator accepts. Answers `false` if the operator does not.
+ * @param {string} path
+ * @param {{ method: string, body?: unknown }} request
+ */
+export async function askConfirming(path, request) {
+  try {
+    return await ask(path, request);
+  } catch (error) {
+    const [risk, remedy] = error.message.split(' Nothing was changed; to confirm');
+    if (error.status !== 409 || remedy === undefined) throw error;
+    const submit = () => ask(`${path}${path.includes('?') ? '&' : '?'}confirm=true`, request);
+    return await dialog({ title: 'Accept the risk?', text: make('p', { class: 'note warn' }, risk), yes: 'Continue', isDangerous: true, submit }) ?? false;
+  }
 }
 
 /**

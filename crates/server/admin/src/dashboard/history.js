@@ -1,14 +1,14 @@
 // History rules: the list with sizes, and setting and removing a rule.
 
 import { PERIODS, SIZES, amount, amountOf } from './amounts.js';
-import { ask, one } from './api.js';
-import { dialog } from './dialog.js';
+import { ask, one, query as path } from './api.js';
+import { askConfirming, dialog } from './dialog.js';
 import { field, make, tick } from './dom.js';
 import { list } from './list.js';
 import { adminButton, isAdmin } from './login.js';
 import { bytes, moment, span } from './words.js';
 
-/** @typedef {{ filter: string, for_s: number, bytes_max: number, user_bytes_per_day?: number, qos0?: boolean, bytes: number | null, complete_from_ms: number | null, warnings: string[] }} Rule */
+/** @typedef {{ filter: string, for_s: number, bytes_max: number, user_bytes_per_day?: number, qos0?: boolean, chats?: boolean, bytes: number | null, complete_from_ms: number | null, warnings: string[] }} Rule */
 
 const NEW_RULE = { for_s: 30 * 86_400, bytes_max: 10 * 2 ** 30 };
 
@@ -24,7 +24,7 @@ export function show(main, { query, signal }) {
     signal,
     actions: [act('Add a rule', () => edit(NEW_RULE), { class: 'main' })],
     columns: [
-      { title: 'Topic filter', cell: (rule) => make('div', {}, make('span', { class: 'mono' }, rule.filter), qos0Note(rule), warnings(rule)) },
+      { title: 'Topic filter', cell: (rule) => make('div', {}, make('span', { class: 'mono' }, rule.filter), rule.chats === true && make('div', { class: 'soft' }, 'Chats'), qos0Note(rule), warnings(rule)) },
       { title: 'Kept for', is: 'brief', cell: (rule) => span(rule.for_s) },
       { title: 'Size', is: 'n', cell: (rule) => bytes(rule.bytes) },
       { title: 'Budget', is: 'n', cell: (rule) => bytes(rule.bytes_max) },
@@ -57,7 +57,7 @@ export function qos0Note(item) {
  * Adds a rule, or changes its limits.
  * @param {Partial<Rule>} rule
  */
-function edit({ filter, for_s: period, bytes_max: budget, user_bytes_per_day: quota = 0, qos0 = false }) {
+function edit({ filter, for_s: period, bytes_max: budget, user_bytes_per_day: quota = 0, qos0 = false, chats = false }) {
   const isNew = filter === undefined;
   return dialog({
     title: isNew ? 'Add a history rule' : `Edit the history rule ${filter}`,
@@ -71,14 +71,24 @@ function edit({ filter, for_s: period, bytes_max: budget, user_bytes_per_day: qu
       amount('Daily quota', 'quota', quota, SIZES),
       make('p', { class: 'soft' }, 'One user may add this much to each partition per day. 0 means no quota.'),
       tick('Also keep QoS 0 messages', { name: 'qos0', checked: qos0 }),
+      tick('The topics are chats', { name: 'chats', checked: chats }),
+      make('p', { class: 'soft' }, 'Chats get verified edits, notices of erasures and a quota, and refuse QoS 0. A cluster without ACL rules gets its first one.'),
     ],
     yes: isNew ? 'Add' : 'Save',
     submit: async (given) => {
+      const exists = (await ask('history-rules')).rules.some((rule) => rule.filter === (filter ?? given.filter));
       // The request would replace that rule's limits, and might delete its history.
-      if (isNew && (await ask('history-rules')).rules.some((rule) => rule.filter === given.filter)) throw new Error('This filter has a rule already. Edit that one.');
-      const limits = { for_s: amountOf(given, 'period'), bytes_max: amountOf(given, 'budget') };
-      const body = { ...limits, user_bytes_per_day: amountOf(given, 'quota'), qos0: given.qos0 };
-      return ask(one('history-rules', filter ?? given.filter), { method: 'PUT', body });
+      if (isNew && exists) throw new Error('This filter has a rule already. Edit that one.');
+      if (!isNew && !exists) throw new Error('This rule has been removed. To keep history again, add a new one.');
+      const becomesChats = given.chats && !chats;
+      const body = {
+        for_s: amountOf(given, 'period'),
+        bytes_max: amountOf(given, 'budget'),
+        user_bytes_per_day: amountOf(given, 'quota') || (becomesChats ? undefined : 0),
+        qos0: given.qos0,
+        chats: given.chats === chats ? undefined : given.chats,
+      };
+      return askConfirming(path(one('history-rules', filter ?? given.filter), { close: becomesChats || null }), { method: 'PUT', body });
     },
   });
 }
@@ -90,6 +100,6 @@ function remove(rule) {
     text: `This permanently deletes its history${rule.bytes === null ? '' : ` (${bytes(rule.bytes)})`} on all nodes.`,
     yes: 'Remove',
     isDangerous: true,
-    submit: () => ask(one('history-rules', rule.filter), { method: 'DELETE' }),
+    submit: () => askConfirming(one('history-rules', rule.filter), { method: 'DELETE' }),
   });
 }

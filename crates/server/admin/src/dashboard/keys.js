@@ -1,7 +1,7 @@
 // API keys: the list, adding one, and revoking one.
 
-import { ask, one, query as path } from './api.js';
-import { dialog } from './dialog.js';
+import { ask, hasToken, one, query as path } from './api.js';
+import { askConfirming, dialog } from './dialog.js';
 import { button, field, make } from './dom.js';
 import { list, searching } from './list.js';
 import { keyName } from './login.js';
@@ -57,6 +57,7 @@ async function add() {
   topics.hidden = true;
   const added = await dialog({
     title: 'Add an API key',
+    text: !hasToken() && 'Once the cluster has a key, this dashboard needs one too, unless the node has trust_loopback. Add one with the scope admin first.',
     fields: [
       field('Name', { name: 'name', required: true, maxlength: 64, autofocus: true, hint: 'Letters, digits, ".", "_" and "-". The audit log shows it.' }),
       field('Scope', { name: 'scope', change: (event) => { topics.hidden = event.target.value !== 'publish'; } }, SCOPES),
@@ -106,6 +107,6 @@ function revoke(name) {
     text: ['All nodes refuse the key within a second. This cannot be undone.', name === keyName() && make('p', { class: 'note warn' }, 'You are signed in with this key, and will be signed out.')],
     yes: 'Revoke',
     isDangerous: true,
-    submit: () => ask(one('api-keys', name), { method: 'DELETE' }),
+    submit: () => askConfirming(one('api-keys', name), { method: 'DELETE' }),
   });
 }

@@ -17,7 +17,7 @@ const ACTIONS = [['all', 'publish and subscribe'], ['publish', 'publish'], ['sub
 const WHO = [['everybody', 'all clients'], ['anonymous', 'anonymous clients'], ['user', 'one user'], ['client', 'one client id'],
   ['user-prefix', 'user names that start with'], ['client-prefix', 'client ids that start with']];
 const UNNAMED = ['everybody', 'anonymous'];
-const LOSES = { connection: 'is disconnected and cannot reconnect', subscription: 'is disconnected because a subscription is no longer allowed', publishing: 'can no longer publish' };
+const LOSES = { connection: 'is disconnected and cannot reconnect', subscription: 'is disconnected because a subscription is no longer allowed', publishing: 'can no longer publish to some or all of these topics' };
 
 export function show(main, { query, signal }) {
   const about = make('p', { class: 'soft' });
@@ -78,7 +78,7 @@ export function show(main, { query, signal }) {
 
   async function remove(rule) {
     const preview = await foresee([], [rule.id]);
-    await confirm(`Remove rule ${rule.id}?`, 'Remove the rule', preview, () => ask(one('acl', rule.id), { method: 'DELETE' }));
+    await confirm(`Remove rule ${rule.id}?`, 'Remove the rule', preview, () => ask(path(one('acl', rule.id), { open: preview.opens || null }), { method: 'DELETE' }));
   }
 
   async function confirm(title, yes, preview, submit) {

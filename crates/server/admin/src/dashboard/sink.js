@@ -2,8 +2,8 @@
 // A tick removes them.
 
 import { SIZES, amount, amountOf } from './amounts.js';
-import { ask, one } from './api.js';
-import { dialog } from './dialog.js';
+import { one, query } from './api.js';
+import { askConfirming, dialog } from './dialog.js';
 import { field, make, tick } from './dom.js';
 import { some } from './words.js';
 
@@ -79,8 +79,10 @@ export function edit(sink = NEW_SINK) {
     yes: isNew ? 'Add' : 'Save',
     waits: true,
     submit: async (given) => {
-      const body = isNew ? { ...settings(given, sink), ...fixedSettings(given) } : await withoutOldCredentials(settings(given, sink), sink);
-      return body && ask(one('sinks', sink.name ?? given.name.trim()), { method: isNew ? 'POST' : 'PUT', body }).catch((error) => {
+      const change = isNew ? { body: { ...settings(given, sink), ...fixedSettings(given) } } : await withoutOldCredentials(settings(given, sink), sink);
+      if (!change) return false;
+      const path = query(one('sinks', sink.name ?? given.name.trim()), { confirm: change.confirm });
+      return askConfirming(path, { method: isNew ? 'POST' : 'PUT', body: change.body }).catch((error) => {
         // The remedy in the node's text names a flag.
         throw new Error(error.message.replace(/use --no-probe .*$/, 'see More options.'));
       });
@@ -89,7 +91,7 @@ export function edit(sink = NEW_SINK) {
 }
 
 /**
- * Asks before a stored credential goes to another scheme, host or port, and removes it by default. Returns the request, or false if the operator cancels.
+ * Asks before a stored credential goes to another scheme, host or port, and removes it by default. Returns the body and whether it keeps one, or null if the operator cancels.
  * @param {Record<string, any>} body
  * @param {Record<string, any>} sink
  */
@@ -101,14 +103,14 @@ async function withoutOldCredentials(body, sink) {
     sink.sasl_mechanism && body.sasl_mechanism && !body.sasl_password && ['SASL login', { sasl_mechanism: '', sasl_username: undefined }],
     sink.username && body.username && !body.password && ['MQTT login', { username: '' }],
   ].filter(Boolean);
-  if (!body.url || origin(body.url) === origin(sink.url) || !kept.length) return body;
-  return await dialog({
+  if (!body.url || origin(body.url) === origin(sink.url) || !kept.length) return { body };
+  return dialog({
     title: 'Remove the credentials of the old address?',
     text: [`These were stored for ${origin(sink.url)}:`, make('ul', {}, kept.map(([name]) => make('li', {}, name)))],
     fields: [tick('Keep them, and use them for the new address', { name: 'keeps' })],
     yes: 'Continue',
-    submit: ({ keeps }) => (keeps ? body : Object.assign(body, ...kept.map(([, removal]) => removal))),
-  }) ?? false;
+    submit: ({ keeps }) => (keeps ? { body, confirm: true } : { body: Object.assign(body, ...kept.map(([, removal]) => removal)) }),
+  });
 }
 
 /** @param {string} url */

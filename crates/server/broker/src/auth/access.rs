@@ -11,13 +11,11 @@ use magpie_audit::{Audit, Refusal, What};
 use magpie_auth::{Authenticator, Identity};
 use magpie_cluster::Clock;
 use magpie_cluster::Cluster;
-use magpie_codec::TopicName;
 use magpie_session::Eviction;
 use magpie_transport::Peer;
 use tokio::sync::{Semaphore, watch};
 
 use crate::auth::credentials::client_key;
-use crate::auth::reserved_topics;
 use crate::auth::revocation::RevokedConnections;
 use crate::handle::Handle;
 use crate::listener_table::Listeners;
@@ -71,14 +69,6 @@ impl Access {
     /// The current policy.
     pub(crate) fn policy(&self) -> Arc<Policy> {
         Arc::clone(&self.policy.borrow())
-    }
-
-    /// Whether only the broker may publish to `topic`, because a history rule exists.
-    #[inline]
-    pub(crate) fn reserves_for_history(&self, topic: &TopicName) -> bool {
-        topic.is_dollar()
-            && reserved_topics::is_of_history(topic.as_str())
-            && self.cluster.history.has_rules()
     }
 
     /// Publishes a new ACL revision, which invalidates the decisions that connections have cached.

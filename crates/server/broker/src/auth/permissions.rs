@@ -115,9 +115,7 @@ impl Permissions {
         qos: QoS,
         retain: bool,
     ) -> bool {
-        if reserved_topics::is_reserved(topic) && !self.is_own_state(topic)
-            || access.reserves_for_history(topic)
-        {
+        if reserved_topics::is_reserved(topic) && !self.is_own_state(topic) {
             return false;
         }
         self.follow(access);
@@ -144,13 +142,12 @@ impl Permissions {
     /// Whether the client may delete its own messages in a topic to which it may not publish: it is
     /// a member, and no rule denies it.
     #[cold]
-    pub(crate) fn may_retract(&self, access: &Access, topic: &TopicName, qos: QoS) -> bool {
+    pub(crate) fn may_retract(&self, topic: &TopicName, qos: QoS) -> bool {
         let filter = TopicFilter::from(topic.clone());
         let undenied =
             self.policy
                 .undenied(&self.identity.subject, Action::Publish, topic.as_str());
         !reserved_topics::is_reserved(topic)
-            && !access.reserves_for_history(topic)
             && undenied.contains(qos, false)
             && self
                 .memberships

@@ -1,23 +1,27 @@
-//! Topics that clients must not publish to, whatever the ACL says: `$SYS/`, `$events/` and `$caught-up`, and while a history rule exists, `$history/` and `$from/`.
+//! Topics that carry no ordinary messages, whatever the ACL says, and whether or not their feature is on.
 
 use magpie_codec::TopicName;
+use magpie_session::{CAUGHT_UP_TOPIC, chat_topic, history_topic, timeline_topic};
 
 /// Whether only nodes may publish to `topic`. The exception is a bridge's state: see [`bridge_of`].
-pub(crate) fn is_reserved(topic: &TopicName) -> bool {
-    let topic = topic.as_str();
-    topic.starts_with("$SYS/")
-        || topic.starts_with("$events/")
-        || topic == magpie_session::CAUGHT_UP_TOPIC
+#[inline]
+#[must_use]
+pub fn is_reserved(topic: &TopicName) -> bool {
+    let text = topic.as_str();
+    topic.is_dollar()
+        && (["$SYS/", "$events/", "$from/"]
+            .iter()
+            .any(|it| text.starts_with(it))
+            || text == CAUGHT_UP_TOPIC)
 }
 
-/// Whether `topic` is one on which the broker sends pages of history, or the notices of replays.
-pub(crate) fn is_of_history(topic: &str) -> bool {
-    magpie_session::history_topic(topic).is_some() || is_of_replays(topic)
-}
-
-/// Whether `topic` is one for the notices of replays.
-pub(crate) fn is_of_replays(topic: &str) -> bool {
-    topic.starts_with("$from/")
+/// Whether a message to `topic` is a request to `$history/`, `$chats/` or `$timeline/`. Most topics
+/// cost one comparison.
+#[inline]
+#[must_use]
+pub fn is_request(topic: &str) -> bool {
+    let prefixes = [history_topic, chat_topic, timeline_topic];
+    topic.starts_with('$') && prefixes.iter().any(|it| it(topic).is_some())
 }
 
 /// The client id in `$SYS/broker/connection/ID/state`. A Mosquitto bridge publishes a retained 1 there when it connects, and 0 as its Will Message.

@@ -174,8 +174,10 @@ impl UserMemberships {
         earliest
     }
 
-    pub(crate) fn may_publish_somewhere(&self) -> bool {
-        self.all.iter().any(|it| it.may_publish)
+    /// The filters of the groups to which the user may publish.
+    pub(crate) fn writable_groups(&self) -> impl Iterator<Item = &str> + Clone {
+        let writable = self.all.iter().filter(|it| it.may_publish);
+        writable.map(|it| it.filter.as_str())
     }
 
     /// The history of `filter` in a partition that the memberships let the subject read; `None` if they grant none.

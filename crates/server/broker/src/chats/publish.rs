@@ -17,6 +17,10 @@ const BARE_KEY_BYTES_MAX: usize = 64;
 const UNREADABLE: Refusal =
     Cause::Unavailable.because("the original cannot be read from history: retry later");
 
+const NO_WINDOW: Refusal = Cause::Forbidden.because(
+    "no history rule enables edits and deletes for this topic: magpie ctl history set --edit-within does",
+);
+
 /// A well-formed edit or delete on a topic whose rule enables them.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Claim {
@@ -50,7 +54,12 @@ impl Claim {
     /// Returns `None` for an ordinary message.
     #[inline]
     pub(crate) fn of(cluster: &Cluster, outgoing: &Outgoing) -> Option<Result<Self, Refusal>> {
-        let window_s = cluster.history.edit_window_s(&outgoing.message)?;
+        if !cluster.history.has_false_claim(&outgoing.message) {
+            return None;
+        }
+        let Some(window_s) = cluster.history.edit_window_s(&outgoing.message) else {
+            return Some(Err(NO_WINDOW));
+        };
         Some(
             Self::parse(cluster, outgoing, window_s)
                 .map_err(|why| Cause::InvalidMessage.because(why)),

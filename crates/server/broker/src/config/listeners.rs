@@ -142,6 +142,8 @@ impl Config {
                     let Ok(verifier) = files.load() else { continue };
                     let found = verifier.cas().warnings(clock.now()).into_iter();
                     warnings.extend(found.map(|what| files.problem("tls_client_crl", what)));
+                    let pinned = verifier.cas().warning_of_pinned();
+                    warnings.extend(pinned.map(|what| files.problem("tls_client_ca", what)));
                     verifiers.push((files, verifier));
                 }
             }

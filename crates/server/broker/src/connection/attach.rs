@@ -7,14 +7,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use crate::auth::credentials::stored_certificates;
+use crate::auth::reserved_topics::is_request;
 use magpie_audit::What;
 use magpie_auth::IdClaim;
 use magpie_cluster::Attach;
 use magpie_codec::ReasonCode;
+use magpie_codec::Will;
 use magpie_inbox::QueueLock;
 use magpie_router::CacheLimits;
 use magpie_session::{Answer, Eviction, Ticket};
-use magpie_state::{ClientId, ShareSession, StoredWill};
+use magpie_state::{ClientId, ShareSession, StoredWill, Version};
 
 use super::Driver;
 use crate::auth::credentials::client_key;
@@ -101,8 +104,7 @@ impl Driver {
             return self.session.handle_answer(ticket, refused, now);
         }
         let denied = will.filter(|will| {
-            !permissions.authorize_will(access, will)
-                || self.node.history.reserves(will.topic.as_str())
+            !permissions.authorize_will(access, will) || is_request(will.topic.as_str())
         });
         // The attach decides, once it has read the user's memberships.
         let will_needs_membership = denied.is_some_and(|will| !will.topic.is_dollar())
@@ -121,7 +123,11 @@ impl Driver {
             wanted.will = None;
         }
         let identity = Arc::clone(permissions.identity());
-        let is_checked = !identity.subject.is_superuser;
+        let is_prompt = |it: &Will| it.delay_interval_s == 0 || wanted.session_expiry_s == 0;
+        let has_prompt_will = wanted.will.as_deref().map(is_prompt);
+        let is_delayed =
+            has_prompt_will == Some(false) && self.node.cluster.allows(Version::DELAYED_WILLS);
+        let is_checked = is_delayed || !identity.subject.is_superuser;
         let checked = wanted.will.as_ref().filter(|_| is_checked);
         let permit = checked.map(|it| permissions.permit(&it.topic, it.qos, it.retain));
         let client = ClientId(wanted.client_id.compact());
@@ -133,10 +139,7 @@ impl Driver {
             packet_bytes_max: self.session.packet_bytes_max().and_then(NonZeroU32::new),
             has_assigned_id: wanted.assigned,
             inflight: 0.into(),
-            has_prompt_will: wanted
-                .will
-                .as_ref()
-                .is_some_and(|it| it.delay_interval_s == 0 || wanted.session_expiry_s == 0),
+            has_prompt_will: has_prompt_will == Some(true),
         });
         let older = self.node.clients.registry.enter(&client, &self.handle);
         // A drain sets the flag before it visits the registry, so it either finds this connection or is seen here.
@@ -156,6 +159,7 @@ impl Driver {
                     permit,
                     client_key: permit.and_then(|_| client_key(&self.handle.peer)),
                     is_exempt: identity.extras.limits.history_exempt,
+                    certificates: is_delayed.then(|| stored_certificates(&self.handle.peer)),
                 })
             }),
             owner: identity.subject.username.clone(),

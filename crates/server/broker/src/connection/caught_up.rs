@@ -2,10 +2,13 @@
 //! have ended (ADR 97).
 
 use std::collections::VecDeque;
+use std::task::Context;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
+use magpie_cluster::Cluster;
 use magpie_codec::{Message, SubAck, Subscribe, TopicFilter, TopicName};
-use magpie_inbox::{CatchingUp, Inbox, QueueLock};
+use magpie_inbox::{CatchingUp, Inbox, Positions, QueueLock, RetainedRead, raise_position};
 use magpie_session::{CAUGHT_UP_TOPIC, Session};
 use serde_json::json;
 
@@ -24,6 +27,10 @@ pub(super) struct CaughtUp {
     /// The notices for retained messages, in the order of their SUBSCRIBE.
     retained: VecDeque<(CatchingUp, String)>,
     bytes: usize,
+    /// The newest live messages that have replaced a retained one during the reads.
+    replaced: Positions,
+    /// Present until the tails have offered those.
+    offering: Option<BoxFuture<'static, ()>>,
 }
 
 impl CaughtUp {
@@ -59,6 +66,19 @@ impl CaughtUp {
         fits
     }
 
+    pub(super) fn note_read(&mut self, cluster: &Cluster, read: &RetainedRead) {
+        if !read.replaced().is_empty() {
+            for position in read.replaced() {
+                raise_position(&mut self.replaced, *position);
+            }
+            self.offering = Some(cluster.subscriptions.offered(self.replaced.clone()));
+        }
+    }
+
+    pub(super) fn poll_tails(&mut self, cx: &mut Context<'_>) {
+        self.offering.take_if(|it| it.as_mut().poll(cx).is_ready());
+    }
+
     /// The next notice if it is due, followed by a shorter form for a small Maximum Packet Size.
     pub(super) fn take_due(
         &mut self,
@@ -68,7 +88,8 @@ impl CaughtUp {
     ) -> Option<Vec<Message>> {
         let notice =
             |payload: Bytes| Message::new(TopicName::from_static(CAUGHT_UP_TOPIC), payload);
-        let is_over = |it: &mut CatchingUp| it.poll(inbox, queue, session);
+        let replaced = self.offering.is_none().then_some(&self.replaced);
+        let is_over = |it: &mut CatchingUp| it.poll(inbox, queue, session, replaced);
         if self.queue.take_if(is_over).is_some() {
             return Some(vec![notice(r#"{"kind":"queue"}"#.into())]);
         }

@@ -13,6 +13,7 @@ use magpie_session::{Answer, Eviction};
 use super::Driver;
 use super::publishing::Publishing;
 use crate::auth::credentials::{client_key, stored_certificates};
+use crate::auth::reserved_topics::is_request;
 use crate::chats::publish::Claim;
 use crate::limits::over_limit::Limit;
 use crate::publish::check::{Check, Checked, replaced};
@@ -40,7 +41,7 @@ impl Publishing<'_> {
     pub(super) fn take_delay(&self, outgoing: &mut Outgoing) -> Result<(), Refusal> {
         let (seconds, topic) = scheduled::split(&self.node.cluster, &outgoing.message.topic)?;
         Arc::make_mut(&mut outgoing.message).topic = topic;
-        if self.node.history.reserves(outgoing.message.topic.as_str()) {
+        if is_request(outgoing.message.topic.as_str()) {
             return Err(Cause::InvalidDelay
                 .because("a request to $history/ or $chats/ cannot be scheduled"));
         }

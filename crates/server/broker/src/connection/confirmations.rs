@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use magpie_cluster::Error;
 use magpie_codec::{Message, SubAck, Subscribe};
+use magpie_inbox::RetainedRead;
 use magpie_session::{CAUGHT_UP_TOPIC, Eviction, Token};
 
 use super::Driver;
@@ -85,6 +86,13 @@ pub(super) fn note_suback(driver: &mut Driver, suback: &SubAck, now: Instant) {
     }
 }
 
+/// Call it before the inbox gets the read.
+pub(super) fn note_read(driver: &mut Driver, read: &RetainedRead) {
+    if let Some(it) = &mut driver.confirmations {
+        it.caught_up.note_read(&driver.node.cluster, read);
+    }
+}
+
 /// Returns whether anything has happened. If a commit fails, the connection closes, and the next
 /// one gets the messages again.
 #[cold]
@@ -93,6 +101,9 @@ pub(super) fn poll(driver: &mut Driver, cx: &mut Context<'_>, now: Instant) -> b
     if let Poll::Ready(Some(Err(error))) = &committed {
         unavailable::close(error.outage(), &mut driver.session, now);
         driver.drain(now);
+    }
+    if let Some(it) = &mut driver.confirmations {
+        it.caught_up.poll_tails(cx);
     }
     let has_sent = send_notice(driver);
     let is_idle = |it: &mut Box<Confirmations>| it.receipts.is_empty() && it.caught_up.is_empty();

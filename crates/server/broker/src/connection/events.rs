@@ -227,6 +227,9 @@ impl Driver {
     }
 
     fn take_read(&mut self, answer: inbox::ReadResult, now: Instant) {
+        if let inbox::ReadResult::Retained(read) = &answer {
+            super::confirmations::note_read(self, read);
+        }
         let (Some(client), Some(session)) = (self.handle.client(), self.session.session()) else {
             return;
         };
@@ -265,6 +268,7 @@ impl Driver {
                     }
                     self.session.handle_answer(ticket, answer, now);
                 }
+                super::confirmations::note_read(self, &retained);
                 self.inbox.handle_retained(&*self.handle.mailbox, retained);
                 self.settle_retained();
                 self.check_subscribed(now);

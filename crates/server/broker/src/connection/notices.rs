@@ -55,15 +55,6 @@ impl Notices<'_> {
         self.notice(What::Stay, why, Some(&detail));
     }
 
-    /// Logs a hint if a message that is not scheduled has the prefix by which EMQX delays it.
-    #[inline]
-    pub(super) fn hint_at_delayed_prefix(&self, topic: &str) {
-        if topic.starts_with("$delayed/") {
-            let why = "$delayed/ needs cluster.delayed: the message is published at once, to this literal topic";
-            self.notice(What::Publish, why, Some(topic));
-        }
-    }
-
     /// Logs a hint if a filter has a meaning in EMQX, and none here.
     pub(super) fn hint_at_foreign_filter(&self, filter: &TopicFilter) {
         let text = filter.filter();

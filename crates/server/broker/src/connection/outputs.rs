@@ -13,10 +13,10 @@ use tracing::{debug, trace};
 
 use super::receipts::Step;
 use super::{Driver, End, confirmations, memory};
+use crate::auth::reserved_topics::is_request;
 use crate::memory::Action;
 use crate::metrics::DropCause;
 use crate::packet_trace::{From, Head};
-use crate::publish::scheduled::is_scheduled;
 use crate::publish::{Outgoing, Purpose};
 use crate::sessions::persistent::Holders;
 use crate::task;
@@ -107,16 +107,11 @@ impl Driver {
                         .as_ref()
                         .is_some_and(|it| it.is_history_exempt()),
                 };
-                if self.node.history.reserves(outgoing.message.topic.as_str()) {
+                if is_request(outgoing.message.topic.as_str()) {
                     return self.request_history(&outgoing, now);
                 }
-                let topic = &outgoing.message.topic;
-                let is_scheduled = is_scheduled(&self.node.cluster, topic);
-                if !is_scheduled {
-                    self.notices().hint_at_delayed_prefix(topic.as_str());
-                }
                 if let Some(mut publishing) = self.publishing() {
-                    publishing.accept(outgoing, is_scheduled, now);
+                    publishing.accept(outgoing, now);
                 }
             }
             Output::OverLimit {

@@ -7,7 +7,9 @@ use magpie_codec::{QoS, ReasonCode, TopicName};
 use magpie_session::{Answer, Ticket};
 
 use super::publishing::Publishing;
+use crate::auth::reserved_topics::is_request;
 use crate::limits::over_limit::{Limit, OverLimitPolicy};
+use crate::publish::refusal::Cause;
 use crate::publish::scheduled;
 
 impl Publishing<'_> {
@@ -81,12 +83,15 @@ impl Publishing<'_> {
     /// prefix `$delayed/` need no permission.
     fn is_forbidden(&mut self, topic: &TopicName, qos: QoS) -> bool {
         let cluster = &self.node.cluster;
-        let real_topic = if scheduled::is_scheduled(cluster, topic) {
-            scheduled::split(cluster, topic).ok().map(|it| it.1)
+        let real_topic = if scheduled::is_scheduled(topic) {
+            match scheduled::split(cluster, topic) {
+                Err(refusal) if refusal.cause == Cause::NotEnabled => return true,
+                split => split.ok().map(|it| it.1),
+            }
         } else {
             Some(topic.clone())
         };
-        let Some(topic) = real_topic.filter(|it| !self.node.history.reserves(it.as_str())) else {
+        let Some(topic) = real_topic.filter(|it| !is_request(it.as_str())) else {
             return false;
         };
         let access = &self.node.access;

@@ -12,6 +12,7 @@ use crate::auth::permissions::Permissions;
 use crate::chats::publish::Claim;
 use crate::handle::Handle;
 use crate::publish::refusal::{Cause, HELD_BACK};
+use crate::publish::scheduled::is_scheduled;
 use crate::publish::{Outgoing, Publisher};
 use crate::subscribe::Subscribing;
 
@@ -45,9 +46,15 @@ impl Driver {
 impl Publishing<'_> {
     /// Publishes, holds or refuses a message that the client has just sent.
     #[inline]
-    pub(super) fn accept(&mut self, mut outgoing: Outgoing, is_scheduled: bool, now: Instant) {
-        if is_scheduled && let Err(refusal) = self.take_delay(&mut outgoing) {
-            return self.refuse(&outgoing, refusal, now);
+    pub(super) fn accept(&mut self, mut outgoing: Outgoing, now: Instant) {
+        if is_scheduled(&outgoing.message.topic)
+            && let Err(refusal) = self.take_delay(&mut outgoing)
+        {
+            return match refusal.cause {
+                // An MQTT 3 client that is disconnected would send the message again for ever.
+                Cause::NotEnabled => self.deny(&outgoing, refusal.why, now),
+                _ => self.refuse(&outgoing, refusal, now),
+            };
         }
         if outgoing.has_receipt_property() {
             let may_ask = self.permissions.identity().subject.is_superuser;
@@ -92,12 +99,12 @@ impl Publishing<'_> {
             .permissions
             .may_publish(access, topic, outgoing.qos, outgoing.retain)
             || Claim::is_bare_delete(&self.node.cluster, outgoing)
-                && self.permissions.may_retract(access, topic, outgoing.qos)
+                && self.permissions.may_retract(topic, outgoing.qos)
         {
             return true;
         }
         let why = if Claim::is_delete(&self.node.cluster, outgoing)
-            && self.permissions.may_retract(access, topic, outgoing.qos)
+            && self.permissions.may_retract(topic, outgoing.qos)
         {
             "a member who may not publish can only send a delete without a payload, RETAIN or \
              further properties, except for a magpie-key of up to 64 bytes"
@@ -122,10 +129,11 @@ impl Publishing<'_> {
     fn publish_in_turn(&mut self, outgoing: Outgoing, now: Instant) {
         let history = &self.node.cluster.history;
         if let Some(why) = history.objection(&outgoing.message, outgoing.qos, outgoing.retain) {
-            return self.refuse_restricted(&outgoing, why, now);
+            return self.deny(&outgoing, why, now);
         }
         let claim = match Claim::of(&self.node.cluster, &outgoing).transpose() {
             Ok(claim) => claim,
+            Err(it) if it.cause == Cause::Forbidden => return self.deny(&outgoing, it.why, now),
             Err(refusal) => return self.refuse(&outgoing, refusal, now),
         };
         if claim.is_some() || self.node.checker.covers(&outgoing.message.topic) {
@@ -137,10 +145,10 @@ impl Publishing<'_> {
         }
     }
 
-    /// Refuses a message that a history rule does not allow. As after a denial by the ACL, the
-    /// connection stays open even if the protocol cannot report the refusal.
+    /// Refuses a message that a history rule or a setting does not allow. As after a denial by the
+    /// ACL, the connection stays open even if the protocol cannot report the refusal.
     #[cold]
-    fn refuse_restricted(&mut self, outgoing: &Outgoing, why: &'static str, now: Instant) {
+    fn deny(&mut self, outgoing: &Outgoing, why: &'static str, now: Instant) {
         self.node.metrics.publishes_denied.increment(1);
         if outgoing.ticket.is_some() && self.session.version().has_properties() {
             return self.refuse(outgoing, Cause::Forbidden.because(why), now);

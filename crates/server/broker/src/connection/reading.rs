@@ -226,7 +226,7 @@ impl Driver {
         };
         let topic = self.session.topic_of(publish).map_or("", |it| it.as_str());
         // Requests to `$history/` and `$chats/` have a rate of their own.
-        let is_request = self.node.history.reserves(topic);
+        let is_request = crate::auth::reserved_topics::is_request(topic);
         if !self.node.current.counts_packets() {
             return self.is_too_fast(u64::from(!is_request), publish.payload.len(), now);
         }
@@ -300,11 +300,7 @@ impl Driver {
                 return self.received.count(publish.qos, publish.payload.len());
             }
             Packet::Connect(connect) => self.note_connect(connect),
-            Packet::Subscribe(subscribe) => {
-                self.reserve_history(packet);
-                super::confirmations::note_subscribe(self, subscribe);
-            }
-            Packet::Unsubscribe(_) => self.reserve_history(packet),
+            Packet::Subscribe(subscribe) => super::confirmations::note_subscribe(self, subscribe),
             _ => {}
         }
         if let (Some(opening), Packet::Connect(_) | Packet::Auth(_)) = (&mut self.opening, packet) {

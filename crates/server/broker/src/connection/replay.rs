@@ -4,7 +4,7 @@
 use std::cell::LazyCell;
 use std::sync::Arc;
 
-use magpie_codec::{Packet, TopicFilter, TopicName};
+use magpie_codec::{TopicFilter, TopicName};
 use magpie_inbox::ReplayRead;
 use magpie_state::Replay;
 
@@ -13,16 +13,6 @@ use crate::subscribe::replay;
 use crate::{clock, task};
 
 impl Driver {
-    /// Tells the session whether `$history/`, `$from/` and `$chats/` are reserved in this SUBSCRIBE or UNSUBSCRIBE. A replay can be ended after the last rule is removed.
-    pub(super) fn reserve_history(&mut self, packet: &Packet) {
-        let may_end =
-            matches!(packet, Packet::Unsubscribe(_)) && self.inbox.replays().next().is_some();
-        self.session
-            .reserve_history(may_end || self.node.cluster.history.has_rules());
-        self.session
-            .reserve_chats(self.node.cluster.memberships.has_chats());
-    }
-
     /// Applies a changed permission to the replays, and discards the live messages that they will read from history. Returns whether the inbox
     /// has taken any message.
     #[cold]

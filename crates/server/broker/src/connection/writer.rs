@@ -77,7 +77,7 @@ impl Writer {
         if self.spare_notices < NOTICE_RESERVE && self.can_write(node) {
             self.spare_notices = NOTICE_RESERVE;
         }
-        if node.cluster.history.edit_window_s(message).is_some() {
+        if node.cluster.history.has_false_claim(message) {
             return self.send_message(node, handle, session, header, &message.without_amendment());
         }
         let traces = &node.access.traces;

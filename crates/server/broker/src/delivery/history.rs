@@ -20,7 +20,6 @@ use magpie_metrics::Gauge;
 use magpie_state::{PartitionId, Position};
 use serde::Serialize;
 
-use crate::auth::reserved_topics;
 use magpie_cluster::Error;
 
 pub use message::PageMessage;
@@ -76,26 +75,6 @@ impl Reader {
             cluster,
             reads: magpie_metrics::HISTORY_READS.handle(),
         }
-    }
-
-    /// Whether `topic` is reserved for requests: `$history/` while a history rule exists, and `$chats/` and `$timeline/` if chats are enabled. Most topics cost
-    /// one comparison.
-    #[inline]
-    #[must_use]
-    pub fn reserves(&self, topic: &str) -> bool {
-        topic.starts_with('$')
-            && ((magpie_session::history_topic(topic).is_some()
-                && self.cluster.history.has_rules())
-                || ((magpie_session::chat_topic(topic)
-                    .or_else(|| magpie_session::timeline_topic(topic)))
-                .is_some()
-                    && self.cluster.memberships.has_chats()))
-    }
-
-    /// Whether `topic` is reserved for the notices of replays, which it is only while a history rule exists.
-    #[must_use]
-    pub fn reserves_for_notices(&self, topic: &str) -> bool {
-        reserved_topics::is_of_replays(topic) && self.cluster.history.has_rules()
     }
 
     /// Selects everything of a topic that is in `windows`.

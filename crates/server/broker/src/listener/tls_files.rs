@@ -146,10 +146,13 @@ impl TlsFiles {
                     .set(update_s);
             }
         }
-        let warnings = warnings.into_iter();
-        Ok(warnings
-            .map(|it| files.problem("tls_client_crl", it))
-            .collect())
+        let of_lists = warnings
+            .into_iter()
+            .map(|it| files.problem("tls_client_crl", it));
+        let pinned = cas
+            .warning_of_pinned()
+            .map(|it| files.problem("tls_client_ca", it));
+        Ok(of_lists.chain(pinned).collect())
     }
 
     /// A connection that this pass misses checks its chain itself, after it has entered the registry.

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use magpie_access::{Action, Policy};
+use magpie_access::{Action, Policy, PublishLosses};
 use magpie_state::ClientId;
 
 use crate::auth::access::Access;
@@ -42,8 +42,8 @@ pub enum Loss {
     Connection,
     /// It would be disconnected, because its subscription to this filter would be denied.
     Subscription(String),
-    /// It could no longer publish to any topic.
-    Publishing,
+    /// It publishes, and would lose the permission for some topics of this filter.
+    Publishing(String),
 }
 
 pub(crate) fn foresee(
@@ -53,12 +53,14 @@ pub(crate) fn foresee(
     losers_max: usize,
 ) -> Foresight {
     let mut foresight = Foresight::default();
+    let now = access.policy();
+    let topics = PublishLosses::between(&now, policy);
     clients.registry.visit(|handle, _| {
         let (Some(client), false) = (handle.client(), handle.mailbox.is_evicted()) else {
             return;
         };
         foresight.connected += 1;
-        let Some(loss) = loss(clients, access, policy, handle) else {
+        let Some(loss) = loss(clients, access, policy, &topics, handle) else {
             return;
         };
         foresight.losing += 1;
@@ -79,7 +81,13 @@ pub(crate) fn foresee(
     foresight
 }
 
-fn loss(clients: &Clients, access: &Access, policy: &Policy, handle: &Handle) -> Option<Loss> {
+fn loss(
+    clients: &Clients,
+    access: &Access,
+    policy: &Policy,
+    topics: &PublishLosses<'_>,
+    handle: &Handle,
+) -> Option<Loss> {
     let identity = handle.identity()?;
     let subject = &identity.subject;
     if access
@@ -100,10 +108,9 @@ fn loss(clients: &Clients, access: &Access, policy: &Policy, handle: &Handle) ->
         return Some(Loss::Subscription(filter));
     }
     // Most clients only subscribe. One that has never published loses nothing with the permission to publish.
-    let publishes = handle.traffic.received.load(Ordering::Relaxed) > 0;
-    let is_muted = publishes
-        && memberships.is_none_or(|it| !it.may_publish_somewhere())
-        && !policy.may_publish_somewhere(subject)
-        && access.policy().may_publish_somewhere(subject);
-    is_muted.then_some(Loss::Publishing)
+    if handle.traffic.received.load(Ordering::Relaxed) == 0 {
+        return None;
+    }
+    let groups = memberships.iter().flat_map(|it| it.writable_groups());
+    topics.first(subject, groups).map(Loss::Publishing)
 }

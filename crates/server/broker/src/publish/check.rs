@@ -266,13 +266,14 @@ pub(crate) fn replaced(original: &Message, payload: Bytes) -> Message {
 
 /// The reason code for CONNACK if a Will Message is an edit, a delete or a scheduled message.
 pub(crate) fn refusal_of_will(cluster: &Cluster, will: &Will) -> Option<ReasonCode> {
-    if is_scheduled(cluster, &will.topic) {
+    if is_scheduled(&will.topic) {
         return Some(ReasonCode::TopicNameInvalid);
     }
-    cluster
-        .history
-        .edit_window_s(&message_of(will))
-        .map(|_| ReasonCode::ImplementationSpecificError)
+    let message = message_of(will);
+    match cluster.history.edit_window_s(&message) {
+        Some(_) => Some(ReasonCode::ImplementationSpecificError),
+        None => (cluster.history.has_false_claim(&message)).then_some(ReasonCode::NotAuthorized),
+    }
 }
 
 /// The reason why the restrictions of a history rule refuse a Will Message, if they do.

@@ -4,7 +4,7 @@
 //! is in `magpie_admin`.
 
 use std::future::poll_fn;
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
 use magpie_cluster::{Cluster, Error, Exception, Submitted};
@@ -228,10 +228,6 @@ async fn prepare(
         .delay_s
         .map(|it| scheduled::check(cluster, it))
         .transpose()?;
-    if new.message.topic.as_str().starts_with("$delayed/") {
-        static HINT: Once = Once::new();
-        HINT.call_once(|| tracing::warn!("$delayed/ is a literal topic in POST /publish: to schedule a message, enable cluster.delayed and set delay_s"));
-    }
     let mut outgoing = Outgoing {
         ticket: (new.qos > QoS::AtMostOnce || delay.is_some()).then(|| Ticket::of_publish(ordinal)),
         qos: new.qos,

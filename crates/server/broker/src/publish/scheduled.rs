@@ -1,5 +1,7 @@
 //! Turns a message to `$delayed/SECONDS/TOPIC` into one for its real topic, with a delay. The topic's partition stores and later publishes it.
 
+use std::time::Duration;
+
 use magpie_access::KeyHash;
 use magpie_cluster::Cluster;
 use magpie_codec::TopicName;
@@ -67,17 +69,16 @@ impl Purpose {
     }
 }
 
-/// Whether `topic` schedules a message, which it does only with `cluster.delayed`.
+/// Whether `topic` asks for a scheduled message.
 #[inline]
 #[must_use]
-pub fn is_scheduled(cluster: &Cluster, topic: &TopicName) -> bool {
-    topic.is_dollar()
-        && topic.as_str().starts_with(PREFIX)
-        && cluster.scheduler.delay_max().is_some()
+pub fn is_scheduled(topic: &TopicName) -> bool {
+    topic.is_dollar() && topic.as_str().starts_with(PREFIX)
 }
 
 /// The delay and the real topic of one that [is scheduled](is_scheduled).
 pub(crate) fn split(cluster: &Cluster, topic: &TopicName) -> Result<(u32, TopicName), Refusal> {
+    delay_max(cluster)?;
     let invalid = Cause::InvalidDelay.because("a scheduled message needs the topic $delayed/SECONDS/TOPIC, with a whole number of seconds");
     let (seconds, topic) = topic.as_str()[PREFIX.len()..]
         .split_once('/')
@@ -92,12 +93,19 @@ pub(crate) fn split(cluster: &Cluster, topic: &TopicName) -> Result<(u32, TopicN
     Ok((check(cluster, seconds.parse().unwrap_or(u64::MAX))?, topic))
 }
 
+fn delay_max(cluster: &Cluster) -> Result<Duration, Refusal> {
+    cluster.scheduler.delay_max().ok_or_else(|| {
+        if cluster.settings.is_provisional() {
+            return Cause::Unavailable
+                .because("the node is waiting for the cluster's settings: retry");
+        }
+        Cause::NotEnabled.because("scheduled messages are not enabled: set cluster.delayed to true")
+    })
+}
+
 /// Checks that the cluster can schedule a message with this delay.
 pub(crate) fn check(cluster: &Cluster, seconds: u64) -> Result<u32, Refusal> {
-    let max = cluster.scheduler.delay_max().ok_or(
-        Cause::NotEnabled
-            .because("scheduled messages are not enabled: set cluster.delayed to true"),
-    )?;
+    let max = delay_max(cluster)?;
     let seconds = u32::try_from(seconds)
         .ok()
         .filter(|_| seconds <= max.as_secs());

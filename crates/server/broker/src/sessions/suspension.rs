@@ -258,7 +258,7 @@ async fn flag_loss(
     suspended: &[StoredSubscription],
     has_gap: bool,
 ) -> Result<(), Error> {
-    let stored = cluster.inspector.session(client).await?;
+    let stored = cluster.inspector.session_as_known(client).await?;
     let is_own = |it: &StoredSession| it.attached.is_some_and(|(of, _)| of == epoch);
     let Some(mut session) = stored.map(|it| *it).filter(is_own) else {
         return Ok(());

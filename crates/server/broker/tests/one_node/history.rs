@@ -31,6 +31,7 @@ impl TestNode {
             now_ms: magpie_failpoint::wall_ms(),
             edit_within_s: 0,
             announces_erasures: false,
+            has_chats: false,
             stores_qos0: false,
             user_bytes_per_day: 0,
             restrictions: magpie_state::Restrictions::default(),

@@ -22,6 +22,7 @@ async fn keep(node: &TestNode, filter: &str, stores_qos0: bool) {
         now_ms: magpie_failpoint::wall_ms(),
         edit_within_s: 0,
         announces_erasures: false,
+        has_chats: false,
         stores_qos0,
         user_bytes_per_day: 0,
         restrictions: magpie_state::Restrictions::default(),

@@ -6,33 +6,33 @@
 use super::layers::Merged;
 use super::problem::Problem;
 
-/// The changes that affect this configuration. A missing `auth.jwt_audience` has a warning instead.
-pub(super) fn affecting(merged: &Merged, broker: &magpie_broker::Config) -> Vec<Problem> {
-    let auth = &merged.settings.auth;
-    let allow_anonymous = merged.settings.listener.allow_anonymous;
-    let mut endpoints = broker.endpoints().into_iter();
-    let has_browser_certificates =
-        endpoints.any(|it| it.transport.is_websocket() && it.takes_certificates());
+/// The changes that affect this configuration. A certificate of `tls_client_ca` that is not a CA has
+/// a warning instead.
+pub(super) fn affecting(merged: &Merged, http: &magpie_admin::Config) -> Vec<Problem> {
+    let settings = &merged.settings;
+    let mut listeners = settings.listener.https_listen.iter().chain([&http.listen]);
     let changes = [
         (
-            "session.mqtt3_over_limit",
-            merged.is_default("session.mqtt3_over_limit"),
-            "an MQTT 3 client whose QoS 1 or 2 message exceeds a limit is disconnected, and keeps the message. Set \"drop\" to acknowledge and drop it as before, or \"close\" to confirm",
+            "trust_loopback",
+            merged.is_default("trust_loopback")
+                && !http.tokens.is_set()
+                && listeners.any(|it| it.ip().is_loopback()),
+            "a request on loopback needs a credential once the cluster has an API key or single sign-on, and one through a proxy always does. Give scripts and the dashboard an API key, or set false here to confirm",
         ),
         (
-            "auth.jwt_lifetime_max",
-            auth.has_jwt() && merged.is_default("auth.jwt_lifetime_max"),
-            "a revocation of tokens without for_s never ends. Set the longest lifetime of your tokens here, so that revocations end after that time",
+            "sso.other_client_ids",
+            settings.sso.issuer.is_some() && merged.is_default("sso.other_client_ids"),
+            "a token that was issued to another application than sso.client_id is refused. List the applications of your scripts here",
         ),
         (
-            "allow_anonymous",
-            allow_anonymous.map_or_else(|| auth.has_authenticators(), |it| !it),
-            "while clients must log in, a new membership needs an ACL rule, and removing the last rule needs --open",
+            "cluster.delayed",
+            merged.is_default("cluster.delayed"),
+            "$delayed/, $history/, $from/, $chats/ and $timeline/ are never ordinary topics, and a message to $delayed/ is refused unless this is true. Set true to schedule messages, or false to confirm",
         ),
         (
-            "websocket.origins",
-            has_browser_certificates && broker.websocket.origins.is_empty(),
-            "a web page of another host cannot connect with a client certificate. List the origins of your pages here",
+            "cluster.chats",
+            settings.cluster.chats,
+            "a new membership of a topic needs a history rule for it, or the history \"none\"",
         ),
     ];
     changes

@@ -149,7 +149,7 @@ impl NodeConfig {
                 .map(|time| merged.locate(&format!("cluster.{}", time.key), time.problem))
                 .collect();
             config.http.shared_settings = comparison::shared(&merged, &config);
-            config.changed_defaults = super::changed_defaults::affecting(&merged, &config.broker);
+            config.changed_defaults = super::changed_defaults::affecting(&merged, &config.http);
             Ok(config)
         } else {
             Err(Problems(problems))
@@ -219,6 +219,7 @@ impl NodeConfig {
                 memory: magpie_broker::Memory::default(),
                 listen: settings.http_listen,
                 tokens: magpie_admin::Tokens::new(tokens.iter()),
+                trusts_loopback: settings.trust_loopback,
                 limits: settings.http.clone(),
                 sso: settings.sso.clone(),
                 shared_settings: BTreeMap::new(),

@@ -77,13 +77,17 @@ magpie_config::settings! {
         #[setting(Local)]
         pub(crate) http_listen: SocketAddr = SocketAddr::from(([127, 0, 0, 1], 9883)),
         /// File with the bearer token for the HTTP API and the dashboard. Alternatively, set the environment variable `MAGPIE_API_TOKEN`. Without a
-        /// token, they are served on loopback, and elsewhere only with an API key. The file is reloaded by `magpie ctl reload` or SIGHUP.
+        /// token, they need an API key or single sign-on, except on loopback while the cluster has neither. The file is reloaded by `magpie ctl reload` or SIGHUP.
         #[setting(Local)]
         pub(crate) api_token_file: Option<PathBuf> = None,
         /// File with a second API token that is also accepted, for a rotation without downtime. If the file is absent or empty, there is no second token.
         /// Reloaded by `magpie ctl reload` or SIGHUP.
         #[setting(Local)]
         pub(crate) second_api_token_file: Option<PathBuf> = None,
+        /// Whether requests on loopback need no credential, although the cluster has API keys or single sign-on. Every program on this machine is
+        /// then an administrator, and so is every caller of a proxy on it. `magpie dev` sets it. It has no effect with an API token.
+        #[setting(Local)]
+        pub(crate) trust_loopback: bool = false,
         /// Whether the files of secrets and tokens are reloaded when they change, as certificates are. Enable it only if they are replaced atomically, as
         /// in Kubernetes: a half-written secret looks valid.
         #[setting(Local)]

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use magpie_admin::api::chats;
-use magpie_admin::api::history_rules::HistoryLimits;
+use magpie_admin::api::history_rules::{HistoryLimits, SetParams};
 use magpie_admin::api::memberships::{
     MembersParams, MembershipChanges, MembershipName, NewMembership, Options,
 };
@@ -64,7 +64,8 @@ impl Backend {
                 bytes_max: Some(HISTORY_BYTES),
                 ..HistoryLimits::default()
             };
-            node.set_history_rule(&filter, &limits).send()?;
+            node.set_history_rule(&filter, &SetParams::default(), &limits)
+                .send()?;
         }
         let (user, topic) = self.model.probe();
         let options = Options {

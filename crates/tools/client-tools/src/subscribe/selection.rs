@@ -1,8 +1,10 @@
 //! Decides which messages `magpie sub` prints, and when it has printed enough.
 
+use std::collections::HashSet;
+
 use clap::Args;
 use magpie_client::Incoming;
-use magpie_codec::{ConnAck, TopicFilter};
+use magpie_codec::{ConnAck, TopicFilter, TopicName};
 
 use super::parse_filters;
 
@@ -40,6 +42,8 @@ pub(super) struct Selection {
     awaits_notice: bool,
     /// With `--retained-only`, that notice has arrived, or else any message without RETAIN.
     has_ended: bool,
+    /// The topics that have had a value before that notice.
+    seen: HashSet<TopicName>,
 }
 
 impl Selection {
@@ -52,6 +56,7 @@ impl Selection {
             percent: args.random_filter,
             awaits_notice: false,
             has_ended: false,
+            seen: HashSet::new(),
         })
     }
 
@@ -64,6 +69,11 @@ impl Selection {
     /// Whether a message is left out while the retained ones have yet to end.
     pub(super) const fn passes_over(&self, incoming: &Incoming) -> bool {
         self.awaits_notice && !self.has_ended && !incoming.retain
+    }
+
+    /// A value that is replaced during the read arrives as a live message, before the notice.
+    pub(super) const fn needs_retain_as_published(&self) -> bool {
+        self.awaits_notice
     }
 
     pub(super) const fn wants_retained(&self) -> bool {
@@ -82,7 +92,11 @@ impl Selection {
             self.has_ended |= is_notice || !self.awaits_notice;
             return false;
         }
-        let is_unwanted = self.no_retain && incoming.retain;
+        let is_unwanted = if self.awaits_notice {
+            incoming.payload.is_empty() || !self.seen.insert(incoming.topic.compact())
+        } else {
+            self.no_retain && incoming.retain
+        };
         let mut filtered_out = self.filtered_out.iter();
         if self.is_complete()
             || is_unwanted

@@ -61,9 +61,13 @@ fn resolve_deny(
 ) -> Option<Resolution> {
     let (before, after) = imported.lines.split_at(at);
     let allows = |line: &&Line| line.rule().is_some_and(|rule| conflict(rule, deny));
-    let overridden = match before.iter().find(allows) {
-        Some(line) => format!("{}, which came first", line.place),
-        None => format!("the cluster's rule {}", existing?.id),
+    // Only a closing "deny everything else" is known to come after the rules of another file.
+    let is_default = deny.who == Who::Everybody && deny.pattern.as_str() == "#";
+    let overridden = match (before.iter().find(allows), existing) {
+        (Some(line), _) => format!("{}, which came first", line.place),
+        (None, Some(allow)) => format!("the cluster's rule {}", allow.id),
+        (None, None) if is_default => "the rules of tokens, memberships and later rules".to_owned(),
+        (None, None) => return None,
     };
     let why = format!("a deny always wins here, even over {overridden}");
     let is_below = |line: &&Line| imported.is_order_uncertain && line.place > after[0].place;
@@ -74,8 +78,6 @@ fn resolve_deny(
             later.place
         )));
     }
-    // Only a closing "deny everything else" is known to come after the rules of another file.
-    let is_default = deny.who == Who::Everybody && deny.pattern.as_str() == "#";
     Some(match existing {
         Some(allow) if !is_default => Resolution::Stricter(format!(
             "{why}; without it, the cluster's rule {} would allow what it denies",

@@ -22,8 +22,8 @@ fn check_with(existing: &[&str], text: &str, expected: &[&str]) {
     let outcome = |line: &Line| {
         let (Place::Line(number) | Place::Entry(number)) = line.place;
         match (&line.becomes, &line.stricter) {
-            (Becomes::Rule(rule), Some(why)) => format!("{number} stricter: {}: {why}", show(rule)),
-            (Becomes::Rule(rule), None) => format!("{number} {}", show(rule)),
+            (Becomes::Rule(rule), Some(why)) => format!("{number} stricter: {rule}: {why}"),
+            (Becomes::Rule(rule), None) => format!("{number} {rule}"),
             (Becomes::LeftOut(_), _) if line.is_redundant => format!("{number} redundant"),
             (Becomes::LeftOut(why), _) => format!("{number} left out: {why}"),
         }
@@ -53,7 +53,10 @@ fn check_refused(text: &str, expected: &str) {
 #[test]
 fn a_vernemq_file_keeps_its_meaning_or_causes_a_warning() {
     let text = "topic read news\npattern %m/%u\npattern in/%c\npattern to-%u\n";
-    let report = |dialect| read(text, dialect).unwrap().report();
+    let report = |dialect| {
+        let imported = read(text, dialect).unwrap();
+        imported.report(&imported.notes())
+    };
     let left_out = "line 2: LEFT OUT, a rule cannot express VerneMQ's mountpoint";
     let named = report(Some(Dialect::Vernemq));
     for line in [
@@ -353,7 +356,7 @@ fn an_unknown_column_is_not_printed() {
         None,
     )
     .unwrap();
-    let printed = imported.report() + &json!(imported.lines).to_string();
+    let printed = imported.report(&[]) + &json!(imported.lines).to_string();
     assert!(
         printed.contains("password=...") && !printed.contains("hunter"),
         "{printed}"

@@ -24,7 +24,7 @@ const fn hashing(algorithm: Option<Algorithm>, salt_position: Option<SaltPositio
 
 /// Each entry as `NAME=PASSWORD`, with `*` for a superuser and `hash of` for a hash; or the reason why it is left out.
 fn outcome(text: &str, hashing: &Hashing) -> Vec<String> {
-    let mut entries = read(text, hashing).unwrap();
+    let mut entries = read(text, hashing).unwrap().0;
     check_names(&mut entries, &HashSet::from(["old".to_owned()]));
     let show = |entry: &Entry| {
         let name = format!("{}{}", entry.name, if entry.superuser { "*" } else { "" });
@@ -164,7 +164,7 @@ fn hexadecimal_hashes_follow_the_options() {
         (SHA256, hashing(Some(Sha256), Some(Disable)), false),
     ] {
         check(&file(hash), &hashing, &["ann=hash of secret"]);
-        let entries = read(&file(hash), &hashing).unwrap();
+        let entries = read(&file(hash), &hashing).unwrap().0;
         assert_eq!(hashing.assumption(&entries).is_some(), is_assumed);
     }
     let plain = &hashing(Some(Plain), Some(Suffix));
@@ -197,7 +197,7 @@ fn what_a_node_would_refuse_is_left_out_beforehand() {
 #[test]
 fn a_password_in_the_wrong_column_is_not_printed() {
     let text = "user_id,password,is_superuser\nann;hunter2;false\nhunter2\nhunter2,false\nben,a,hunter2\n\"eve,hunter2\njoe\",x\n";
-    let entries = read(text, &Hashing::default()).unwrap();
+    let entries = read(text, &Hashing::default()).unwrap().0;
     assert_eq!((entries.len(), count_importable(&entries)), (5, 0));
     let printed = report(&entries, None) + &json_report(&entries, None).to_string();
     assert!(!printed.contains("hunter"), "{printed}");

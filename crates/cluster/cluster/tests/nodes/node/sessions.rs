@@ -36,6 +36,7 @@ pub(crate) fn with_will(attach: Attach, topic: &str, delay_interval_s: u32) -> A
     };
     Attach {
         will: Some(Box::new(StoredWill {
+            certificates: None,
             will,
             publish_ms: 1,
             permit: None,

@@ -5,17 +5,79 @@
 
 use std::sync::Arc;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
+use magpie_codec::Message;
 use magpie_state::partition::OutboxBatch;
-use magpie_state::{Condition, Permit, Publish, Record};
+use magpie_state::{CertificateChain, Condition, Extensions, Permit, Publish, Record};
 use tokio::time::Instant;
 
 /// Decides for each due will whether it is published, by a policy that is no older than the given
 /// time. The result ends before the first will for which that is unknown for now.
-pub type WillCheck = Arc<
-    dyn Fn(Vec<(Permit, Publish)>, Instant) -> BoxFuture<'static, Option<Vec<bool>>> + Send + Sync,
->;
+pub type WillCheck =
+    Arc<dyn Fn(Vec<DueWill>, Instant) -> BoxFuture<'static, Option<Vec<WillFate>>> + Send + Sync>;
+
+/// A will whose permission is to be checked again.
+pub struct DueWill {
+    /// The source of that permission.
+    pub permit: Permit,
+    /// The will.
+    pub publish: Publish,
+    /// The client's certificates, which are present if the will had a delay.
+    pub certificates: Option<CertificateChain>,
+}
+
+/// The result of checking a will.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WillFate {
+    /// It is published.
+    Published,
+    /// It is dropped.
+    Dropped,
+    /// It is dropped, but it clears the retained message that its client has left in its topic.
+    Clears,
+}
+
+impl DueWill {
+    fn of(record: &Record) -> Option<Self> {
+        let publish = record.publish()?;
+        let Some(Condition::Permitted(permit, _)) = publish.condition else {
+            return None;
+        };
+        Some(Self {
+            permit,
+            publish: publish.clone(),
+            certificates: match record {
+                Record::DelayedWill(will) => Some(will.certificates.clone()),
+                _ => None,
+            },
+        })
+    }
+
+    /// The record that takes its place in the batch.
+    fn settled(self, fate: WillFate) -> Option<Record> {
+        let will = self.publish;
+        Some(Record::Publish(match fate {
+            WillFate::Dropped => return None,
+            WillFate::Published => Publish {
+                condition: None,
+                ..will
+            },
+            WillFate::Clears => Publish {
+                client: will.client,
+                epoch: will.epoch,
+                retain: true,
+                extensions: Extensions {
+                    clears_own: Some(true),
+                    ..Extensions::NONE
+                },
+                ..Publish::from_broker(
+                    Message::new(will.message.topic.clone(), Bytes::new()).into(),
+                )
+            },
+        }))
+    }
+}
 
 /// Checks the wills of one outbox.
 pub(super) struct WillFilter {
@@ -46,11 +108,8 @@ impl WillFilter {
             }
             None => Instant::now(),
         };
-        let wills = batches.iter().flat_map(records).filter_map(|it| match it {
-            Record::Publish(will) => Some((permit_of(&will)?, will)),
-            _ => None,
-        });
-        let wills = Vec::from_iter(wills);
+        let all = batches.iter().flat_map(records);
+        let wills = Vec::from_iter(all.filter_map(|it| DueWill::of(&it)));
         let mut denied = Vec::new();
         if wills.is_empty() {
             return denied;
@@ -73,22 +132,23 @@ impl WillFilter {
 /// Returns the number of removed wills, or `None` if the decisions end before the batch does.
 fn remove_denied(
     batch: &mut OutboxBatch,
-    decisions: &mut impl Iterator<Item = bool>,
+    decisions: &mut impl Iterator<Item = WillFate>,
 ) -> Option<usize> {
     let mut kept = BytesMut::with_capacity(batch.records.len());
     let mut denied = 0;
-    for mut record in records(batch) {
-        if let Record::Publish(will) = &mut record
-            && permit_of(will).is_some()
-        {
-            will.condition = None;
-            if !decisions.next()? {
-                batch.count -= 1;
-                denied += 1;
-                continue;
+    for record in records(batch) {
+        let settled = match DueWill::of(&record) {
+            Some(will) => {
+                let fate = decisions.next()?;
+                denied += usize::from(fate != WillFate::Published);
+                will.settled(fate)
             }
+            None => Some(record),
+        };
+        match settled {
+            Some(record) => record.encode(&mut kept),
+            None => batch.count -= 1,
         }
-        record.encode(&mut kept);
     }
     batch.records = kept.freeze();
     Some(denied)
@@ -99,21 +159,15 @@ fn records(batch: &OutboxBatch) -> impl Iterator<Item = Record> + use<> {
     (0..batch.count).map_while(move |_| Record::decode(&mut rest).ok())
 }
 
-const fn permit_of(publish: &Publish) -> Option<Permit> {
-    match publish.condition {
-        Some(Condition::Permitted(permit, _)) => Some(permit),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
-    use magpie_codec::{Message, QoS, Text, TopicName};
-    use magpie_state::{ClientId, Epoch, Extensions, PartitionId, Reach};
+    use magpie_codec::{QoS, Text, TopicName};
+    use magpie_state::{ClientId, Epoch, PartitionId, Reach};
     use parking_lot::Mutex;
 
+    use super::WillFate::{Dropped, Published};
     use super::*;
 
     fn batch(seq: u64, wills: u32) -> OutboxBatch {
@@ -173,15 +227,20 @@ mod tests {
         };
         let sent = check(&outbox[..3], start, None).await;
         assert_eq!(sent, (vec![(1, 0)], vec![]));
-        let sent = check(&outbox[1..], start, Some(vec![true, true])).await;
+        let sent = check(&outbox[1..], start, Some(vec![Published; 2])).await;
         assert_eq!(sent, (vec![(2, 1)], vec![]));
-        let sent = check(&outbox[2..], start, Some(vec![true, false, true])).await;
+        let sent = check(
+            &outbox[2..],
+            start,
+            Some(vec![Published, Dropped, Published]),
+        )
+        .await;
         assert_eq!(
             sent,
             (vec![(3, 1)], vec![3]),
             "the last will is newer than that time"
         );
-        let sent = check(&outbox[3..], start + 3 * second, Some(vec![true])).await;
+        let sent = check(&outbox[3..], start + 3 * second, Some(vec![Published])).await;
         assert_eq!(sent, (vec![(4, 1)], vec![]));
     }
 }

@@ -21,6 +21,22 @@ pub struct Requirement {
     feature: &'static str,
 }
 
+impl Requirement {
+    /// A proposer checks this before it commits what has to precede such a rule.
+    pub const CHAT_RULES: Self = Self {
+        version: Version::CHAT_RULES,
+        feature: "a history rule with the option chats",
+    };
+    const BACKUP_IDS: Self = Self {
+        version: Version::BACKUP_IDS,
+        feature: "recording the id of a backup",
+    };
+    const RULE_REPLACEMENT: Self = Self {
+        version: Version::RULE_REPLACEMENT,
+        feature: "a guarded replacement of a rule",
+    };
+}
+
 impl ControlCommand {
     /// The oldest data format in which this command may be proposed.
     #[must_use]
@@ -103,6 +119,7 @@ impl ControlCommand {
                     bytes_max: _,
                     edit_within_s: _,
                     announces_erasures: _,
+                    has_chats: false,
                     stores_qos0: _,
                     user_bytes_per_day: _,
                     restrictions:
@@ -143,6 +160,19 @@ impl ControlCommand {
             Self::Sinks(SinkChange::Add(sink)) => match sink.start {
                 SinkStart::Now | SinkStart::History { from_ms: _ } => None,
             },
+            Self::History(HistoryChange::Set {
+                filter: _,
+                retention_s: _,
+                bytes_max: _,
+                edit_within_s: _,
+                announces_erasures: _,
+                has_chats: true,
+                stores_qos0: _,
+                user_bytes_per_day: _,
+                restrictions: _,
+                now_ms: _,
+            }) => Some(Requirement::CHAT_RULES),
+            Self::BeginBackup { id: _ } => Some(Requirement::BACKUP_IDS),
             Self::Access(change) => of_access(change),
         }
     }
@@ -173,6 +203,7 @@ fn of_access(change: &Change) -> Option<Requirement> {
             None
         }
         Change::AddRule { rule } => of_rule(rule),
+        Change::ReplaceRule { id: _, rule } => of_rule(rule).or(Some(Requirement::RULE_REPLACEMENT)),
         Change::AddRules { rules } | Change::ReplaceRules { rules, remove: _ } => {
             rules.iter().find_map(of_rule)
         }

@@ -217,6 +217,8 @@ impl PartitionState {
                     outcome,
                 );
             }
+            // No correct node sends one unchecked.
+            Record::DelayedWill(_) => outcome.refused.push(ordinal),
             Record::Schedule(record) => self.message_handler().within(headroom).apply_schedule(
                 position,
                 *record,

@@ -59,7 +59,8 @@ impl PartitionCommand {
                     let quotas = Version::newest_of(&it.rules, |rule| Version::HISTORY_QUOTA.when(rule.user_bytes_per_day > 0));
                     let qos0 = Version::newest_of(&it.rules, |rule| Version::STORED_QOS0.when(rule.stores_qos0));
                     let restrictions = Version::newest_of(&it.rules, |rule| Version::HISTORY_RESTRICTIONS.when(!rule.restrictions.is_empty()));
-                    Version::newest_of(&it.rules, |rule| Version::EDITS.when(rule.edit_within_s > 0).max(Version::ERASURE_NOTICES.when(rule.announces_erasures))).max(Version::HISTORY).max(quotas).max(qos0).max(restrictions)
+                    let chats = Version::newest_of(&it.rules, |rule| Version::CHAT_RULES.when(rule.has_chats));
+                    Version::newest_of(&it.rules, |rule| Version::EDITS.when(rule.edit_within_s > 0).max(Version::ERASURE_NOTICES.when(rule.announces_erasures))).max(Version::HISTORY).max(quotas).max(qos0).max(restrictions).max(chats)
                 }
                 HistoryCommand::Floor { rule: _, floor: _ } => Version::HISTORY,
                 HistoryCommand::Drop { rule: _, floor: _, last_missing: _ } | HistoryCommand::Gap { rule: _, gap: _ } => Version::HISTORY_GAPS,

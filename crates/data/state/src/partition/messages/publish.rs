@@ -324,6 +324,9 @@ impl MessageHandler<'_> {
         charge: Option<Charge<'_>>,
     ) -> Result<(), Dropped> {
         self.note_expiry(publish, Version::EXPIRY_ERASURE);
+        if publish.extensions.clears_own.is_some() && !self.retained.is_from_client_of(publish) {
+            return Err(Dropped::Needless);
+        }
         let erasure = match publish.condition {
             Some(Condition::IndexFull) => return Err(Dropped::Rejected(Rejection::IndexFull)),
             None | Some(Condition::Permitted(..)) => None,

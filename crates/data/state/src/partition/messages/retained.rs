@@ -223,6 +223,14 @@ impl RetainedMessages {
         publish.retain && message.payload.is_empty() && self.contains(&message.topic)
     }
 
+    /// Whether the topic of a publish has a retained message from the same client.
+    pub(super) fn is_from_client_of(&self, publish: &Publish) -> bool {
+        let known = self.by_topic.get(publish.message.topic.as_str());
+        known
+            .and_then(Entry::read)
+            .is_some_and(|it| it.publish.client == publish.client)
+    }
+
     /// Removes the message of a topic if `owner` published it. Returns whether it did.
     pub(crate) fn erase(&mut self, topic: &str, owner: &str, changed: &mut Changed) -> bool {
         let is_owned = self.by_topic.get(topic).is_some_and(|it| it.is_of(owner));

@@ -43,7 +43,8 @@ impl Outbox {
         let Some((_, partitions)) = self.configured else {
             return self.put(UNROUTED, record, None, changed);
         };
-        if let Ok(Record::Publish(publish)) = Record::decode(&mut Bytes::copy_from_slice(record)) {
+        let decoded = Record::decode(&mut Bytes::copy_from_slice(record)).ok();
+        if let Some(publish) = decoded.as_ref().and_then(Record::publish) {
             let target = partition_of(publish.message.topic.as_str(), partitions);
             let publisher = Some(&publish.client);
             return self.put(target, record, publisher, changed);
@@ -62,10 +63,7 @@ impl Outbox {
     ) {
         let mut bytes = BytesMut::new();
         record.encode(&mut bytes);
-        let publisher = match record {
-            Record::Publish(publish) => Some(&publish.client),
-            _ => None,
-        };
+        let publisher = record.publish().map(|it| &it.client);
         self.put(target, &bytes, publisher, changed);
     }
 

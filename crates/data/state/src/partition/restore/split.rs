@@ -270,13 +270,14 @@ impl Children<'_> {
     fn reroute(&mut self, mut batch: OutboxBatch) {
         let (split, parent, target) = (self.split, self.parent, batch.target);
         while let Ok(mut record) = Record::decode(&mut batch.records) {
+            if let Some(publish) = record.publish() {
+                let source = split.child(parent, &publish.client.0);
+                let target = split.child(target, publish.message.topic.as_str());
+                let child = &mut self.states[split.rank(source)];
+                child.outbox.put_record(target, &record, &mut child.changed);
+                continue;
+            }
             match &mut record {
-                Record::Publish(publish) => {
-                    let source = split.child(parent, &publish.client.0);
-                    let target = split.child(target, publish.message.topic.as_str());
-                    let child = &mut self.states[split.rank(source)];
-                    child.outbox.put_record(target, &record, &mut child.changed);
-                }
                 Record::ReportLost { topics, .. } => {
                     self.divide_losses(topics, target, |partition, topics| Record::ReportLost {
                         partition,

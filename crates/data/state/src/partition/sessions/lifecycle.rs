@@ -13,7 +13,7 @@ use crate::partition::events::EventKind;
 use crate::partition::limits::memory::Headroom;
 use crate::{
     ClientId, CloseKind, Condition, Epoch, Extensions, Inflight, NodeIncarnation, Position,
-    Publish, Reach, SessionProgress, StoredWill, Version,
+    Publish, Reach, Record, SessionProgress, StoredWill, Version,
 };
 
 /// The most due sessions that one tick handles, to keep `apply` short. All replicas must use the same value.
@@ -508,7 +508,7 @@ fn truncate_inflight(inflight: &mut Vec<Inflight>) -> u64 {
     more as u64
 }
 
-/// Encodes a Will Message as a publish record.
+/// Encodes a Will Message as the record that enters the outbox when it is due.
 fn encode_will(new: &NewConnection<'_>, stored: &StoredWill, version: Version) -> Will {
     let will = &stored.will;
     let sender = new.will_owner.filter(|_| version >= Version::SENDERS);
@@ -541,7 +541,14 @@ fn encode_will(new: &NewConnection<'_>, stored: &StoredWill, version: Version) -
         extensions: Extensions::NONE,
     };
     let mut record = BytesMut::new();
-    publish.encode(&mut record);
+    match stored.certificates.clone() {
+        Some(certificates) => Record::DelayedWill(Box::new(crate::DelayedWill {
+            certificates,
+            publish,
+        }))
+        .encode(&mut record),
+        None => publish.encode(&mut record),
+    }
     Will {
         delay_s: will.delay_interval_s,
         record: record[..].into(),

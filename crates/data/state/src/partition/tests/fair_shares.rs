@@ -88,6 +88,7 @@ fn set_quota(replica: &mut Replica, user_bytes_per_day: u64) {
         created_ms: 0,
         edit_within_s: 60,
         announces_erasures: false,
+        has_chats: false,
         stores_qos0: false,
         user_bytes_per_day,
         restrictions: crate::Restrictions::default(),

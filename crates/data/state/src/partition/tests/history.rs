@@ -24,6 +24,7 @@ fn set(control: &mut ControlState, filter: &str, retention_s: u64, now_ms: u64) 
         now_ms,
         edit_within_s: 0,
         announces_erasures: false,
+        has_chats: false,
         stores_qos0: false,
         user_bytes_per_day: 0,
         restrictions: crate::Restrictions::default(),

@@ -47,6 +47,7 @@ fn keyed(user: &'static str, key: &str) -> Record {
 
 fn attach(user: &'static str, id: &str, session_expiry_s: u32, will_bytes: usize) -> Record {
     let will = StoredWill {
+        certificates: None,
         will: Will {
             topic: topic("will"),
             payload: vec![0; will_bytes].into(),

@@ -241,6 +241,7 @@ impl Pair {
         self.wills_made += 1;
         let payload = Bytes::from(format!("{client}-{}", self.wills_made));
         let stored = will_delay_s.map(|delay_s| StoredWill {
+            certificates: None,
             will: Will {
                 payload: payload.clone(),
                 ..will(b"", delay_s).will

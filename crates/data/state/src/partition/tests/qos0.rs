@@ -29,6 +29,7 @@ fn set_option(replica: &mut Replica, stores_qos0: bool) {
         created_ms: 0,
         edit_within_s: 0,
         announces_erasures: false,
+        has_chats: false,
         stores_qos0,
         user_bytes_per_day: 1 << 10,
         restrictions: crate::Restrictions::default(),

@@ -549,6 +549,7 @@ fn every_child_has_the_history_rules_with_its_parents_floor() {
         now_ms: 5,
         edit_within_s: 0,
         announces_erasures: false,
+        has_chats: false,
         stores_qos0: false,
         user_bytes_per_day: 0,
         restrictions: crate::Restrictions::default(),

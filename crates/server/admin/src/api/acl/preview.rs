@@ -87,10 +87,10 @@ pub struct AffectedClient {
     /// The user name.
     pub user: Option<String>,
     /// `connection`: it could no longer connect. `subscription`: it would lose the permission for one, which closes its connection. `publishing`: it has
-    /// published, and could no longer publish to any topic.
+    /// published, and would lose the permission for some topics. The node does not know whether it uses them.
     #[cfg_attr(test, schemars(extend("enum" = ["connection", "subscription", "publishing"])))]
     pub loses: String,
-    /// The topic filter of the subscription that it would lose.
+    /// The topic filter of the subscription, or of the topics, that it would lose.
     pub filter: Option<String>,
     /// Whether its session is persistent.
     pub persistent: bool,
@@ -204,7 +204,7 @@ impl From<Loser> for AffectedClient {
         let (loses, filter) = match loser.loss {
             Loss::Connection => ("connection", None),
             Loss::Subscription(filter) => ("subscription", Some(filter)),
-            Loss::Publishing => ("publishing", None),
+            Loss::Publishing(filter) => ("publishing", Some(filter)),
         };
         Self {
             node: None,

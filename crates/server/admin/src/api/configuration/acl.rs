@@ -3,7 +3,8 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use magpie_access::{Action, Change, Effect, Error, Pattern, Rule, Snapshot, Who};
+use axum::http::StatusCode;
+use magpie_access::{Action, Change, Effect, Error, Pattern, Rule, RuleId, Snapshot, Who};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -13,6 +14,10 @@ use super::plan::{Plan, Step};
 use super::{Difference, DifferenceAction};
 use crate::api::acl::preview::PreviewQuery;
 use crate::error::ApiError;
+use crate::protection;
+
+/// The most warnings about wider rules.
+const WARNINGS_MAX: usize = 5;
 
 /// An ACL rule in a configuration.
 #[derive(Deserialize)]
@@ -39,14 +44,23 @@ pub(super) fn export(tables: &Snapshot) -> Vec<Value> {
     tables.rules().values().map(entry).collect()
 }
 
-pub(super) async fn compare(plan: &mut Plan<'_>, entries: &[Value]) -> Result<(), ApiError> {
+/// With `has_chats`, the cluster keeps at least the [closing rule](Rule::closing).
+pub(super) async fn compare(
+    plan: &mut Plan<'_>,
+    entries: &[Value],
+    has_chats: bool,
+) -> Result<(), ApiError> {
     let rules = entries.iter().enumerate().map(|(index, entry)| {
         rule_of(entry).map_err(|error| within(&format!("acl[{index}]"), error))
     });
-    let rules: Vec<Rule> = rules.collect::<Result<_, _>>()?;
+    let mut rules: Vec<Rule> = rules.collect::<Result<_, _>>()?;
     let policy = Arc::clone(&plan.policy);
     let tables = policy.tables();
     let mut seen: HashSet<&Rule> = tables.rules().values().collect();
+    let closes = has_chats && rules.is_empty() && (policy.is_open() || plan.params.prune);
+    if closes || (has_chats && seen.contains(&Rule::closing())) {
+        rules.push(Rule::closing());
+    }
     let add = Vec::from_iter(rules.iter().filter(|rule| seen.insert(rule)).cloned());
     let wanted: HashSet<&Rule> = rules.iter().collect();
     let surplus = Vec::from_iter(tables.rules().iter().filter(|it| !wanted.contains(it.1)));
@@ -57,6 +71,7 @@ pub(super) async fn compare(plan: &mut Plan<'_>, entries: &[Value]) -> Result<()
     let mut change = pruning.clone();
     if !plan.params.prune {
         change.remove.clear();
+        check_narrowing(plan, &rules, &add, &surplus);
     }
     let remove = change.remove.clone();
     let refusal = |error: Error| ApiError::bad_request(&error).field("acl");
@@ -81,14 +96,14 @@ pub(super) async fn compare(plan: &mut Plan<'_>, entries: &[Value]) -> Result<()
             risk: forbidden
                 .risk_of(rule)
                 .filter(|_| rule.effect == Effect::Deny),
-            ..Difference::new("acl", &text(rule), DifferenceAction::Add)
+            ..Difference::new("acl", &rule.to_string(), DifferenceAction::Add)
         });
     }
     for (_, rule) in surplus {
         let risk = if_pruned.as_ref().unwrap_or(&forbidden).risk_of(rule);
         differences.push(Difference {
             risk: risk.filter(|_| rule.effect == Effect::Allow),
-            ..plan.surplus("acl", &text(rule))
+            ..plan.surplus("acl", &rule.to_string())
         });
     }
     // The first rules of a cluster forbid subscriptions that none of them mentions.
@@ -99,12 +114,57 @@ pub(super) async fn compare(plan: &mut Plan<'_>, entries: &[Value]) -> Result<()
     {
         first.risk = forbidden.risk();
     }
+    if closes && policy.is_open() {
+        differences[0].risk = protection::risk_of_closing(plan.cluster)
+            .await?
+            .map(str::to_owned);
+    }
     plan.acl_change = change;
     plan.add_all(
         differences,
         Step::Access(Change::ReplaceRules { rules, remove }),
     );
     Ok(())
+}
+
+/// Without `prune`, a rule that the configuration has narrowed would stay beside its successor.
+fn check_narrowing(plan: &mut Plan<'_>, rules: &[Rule], added: &[Rule], kept: &[(&RuleId, &Rule)]) {
+    let added: HashSet<&Rule> = added.iter().collect();
+    let kept = Vec::from_iter(
+        kept.iter()
+            .map(|it| it.1)
+            .filter(|it| it.effect == Effect::Allow),
+    );
+    let allows = rules
+        .iter()
+        .filter(|it| it.effect == Effect::Allow && **it != Rule::closing());
+    let mut warnings = Vec::new();
+    for rule in allows {
+        let is_within = rule.is_within();
+        let includes =
+            |wide: &Rule, narrow: &Rule| wide.action.includes(Effect::Allow, narrow.action);
+        let mut wider = kept.iter().filter(|it| is_within(it));
+        let covering = wider.clone().find(|it| includes(it, rule));
+        // The same clients and topics with fewer actions are no wider.
+        let partly = || wider.find(|it| includes(rule, it) && !it.is_within()(rule));
+        let Some(wide) = covering.or_else(partly) else {
+            continue;
+        };
+        let what = format!(
+            "the cluster's rule \"{wide}\" allows more than \"{rule}\", and stays without --prune (API: prune=true)"
+        );
+        if covering.is_some() && added.contains(rule) {
+            let remedy = "Nothing is changed until you use --prune, remove that rule, or add it to the configuration";
+            let error = ApiError::new(StatusCode::CONFLICT, format!("{what}. {remedy}"));
+            plan.warn(error.body.error.clone());
+            plan.objection = Some(error.field("acl"));
+            return;
+        }
+        warnings.push(what);
+    }
+    for warning in warnings.into_iter().take(WARNINGS_MAX) {
+        plan.warn(warning);
+    }
 }
 
 fn rule_of(entry: &Value) -> Result<Rule, ApiError> {
@@ -115,11 +175,4 @@ fn rule_of(entry: &Value) -> Result<Rule, ApiError> {
         who: declared.who,
         pattern: declared.pattern,
     })
-}
-
-fn text(rule: &Rule) -> String {
-    format!(
-        "{} {} {} {}",
-        rule.effect, rule.action, rule.who, rule.pattern
-    )
 }

@@ -10,6 +10,8 @@ use serde_json::{Value, json};
 use super::document::{HIDDEN, exported, missing_secret, parse, within};
 use super::plan::{Plan, Step};
 use super::{Difference, Section};
+use crate::access::Identity;
+use crate::api::api_keys::WITHOUT_KEYS;
 use crate::error::ApiError;
 
 /// An API key in a configuration.
@@ -36,11 +38,10 @@ pub(super) fn export(tables: &Snapshot, clock: &Clock) -> Section {
         .collect()
 }
 
-/// `caller` is the name of the request's own key.
 pub(super) fn compare(
     plan: &mut Plan<'_>,
     wanted: &Section,
-    caller: Option<&str>,
+    caller: &Identity,
 ) -> Result<(), ApiError> {
     let clock = plan.cluster.clock.clone();
     let known = valid_keys(plan.policy.tables(), &clock);
@@ -66,15 +67,19 @@ pub(super) fn compare(
         }
     }
     plan.check_capacity("api_keys", known.len(), API_KEYS_MAX)?;
+    let opens = caller.keys_guard_loopback
+        && wanted.is_empty()
+        && plan.policy.tables().api_keys().count() == known.len();
     for name in known.into_keys().filter(|it| !wanted.contains_key(it)) {
-        if plan.params.prune && caller == Some(&name) {
+        if plan.params.prune && caller.key_name() == Some(&name) {
             let what = format!(
                 "this would revoke the key \"{name}\", which the request uses: add it to the configuration, or use another credential"
             );
             return Err(ApiError::bad_request(&what).field("api_keys"));
         }
         plan.add(
-            plan.surplus("api_keys", &name),
+            plan.surplus("api_keys", &name)
+                .risky_if(opens, WITHOUT_KEYS),
             Step::Access(Change::RemoveApiKey { name }),
         );
     }

@@ -33,7 +33,8 @@ impl Forbidden {
             return Ok(Self::default());
         }
         let preview = preview::of_cluster(plan.state, change.clone()).await?;
-        let connected = preview.clients.into_iter().filter(|it| it.persistent);
+        let connected = preview.clients.into_iter();
+        let connected = connected.filter(|it| it.persistent && it.loses == "subscription");
         let examples = connected.filter_map(|it| {
             Some(AffectedSession {
                 id: it.id,
@@ -89,7 +90,7 @@ impl Forbidden {
         let mut found = Self::default();
         for client in page.clients.iter().take(USER_SESSIONS_MAX) {
             let client = client_id(client)?;
-            let session = plan.cluster.inspector.session(&client).await?;
+            let session = plan.cluster.inspector.session_as_known(&client).await?;
             let lost = session.and_then(|it| affected(&plan.policy, &then, &client, &it));
             found.examples.extend(lost);
         }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use axum::http::StatusCode;
 use magpie_access::{Change, Policy};
 use magpie_broker::AnonymousAccess;
 use magpie_cluster::{Cluster, NewSink, SinkUpdate};
@@ -27,6 +26,8 @@ pub(super) struct Plan<'a> {
     pub(super) probes: Vec<NewSink>,
     /// The change of the ACL rules, which is committed before those of the users.
     pub(super) acl_change: PreviewQuery,
+    /// Why the configuration is not applied, even with a confirmation.
+    pub(super) objection: Option<ApiError>,
     /// Each has the path of its entry.
     steps: Vec<(String, Step)>,
     /// These come last, so that an interrupted plan has removed nothing without its replacement.
@@ -56,6 +57,7 @@ impl<'a> Plan<'a> {
             comparison: Comparison::default(),
             probes: Vec::new(),
             acl_change: PreviewQuery::default(),
+            objection: None,
             steps: Vec::new(),
             removals: Vec::new(),
         })
@@ -156,17 +158,15 @@ impl<'a> Plan<'a> {
     }
 
     /// The conditions that a preview does not have.
-    async fn check(&self) -> Result<(), ApiError> {
+    async fn check(&mut self) -> Result<(), ApiError> {
+        self.objection.take().map_or(Ok(()), Err)?;
         for difference in &self.comparison.differences {
             if let Some(risk) = &difference.risk
                 && difference.action != Action::Keep
                 && !self.params.confirm
             {
-                let what = format!(
-                    "{}: {risk}. Nothing was changed; to confirm, add --yes (API: confirm=true)",
-                    difference.name
-                );
-                return Err(ApiError::new(StatusCode::CONFLICT, what).field(difference.path()));
+                let risk = format!("{}: {risk}", difference.name);
+                return Err(ApiError::unconfirmed(&risk).field(difference.path()));
             }
         }
         for sink in &self.probes {

@@ -8,11 +8,11 @@ use magpie_sink::Destination;
 use magpie_state::{SINK_BYTES_DEFAULT, SINKS_MAX, Sink, SinkStart};
 use serde_json::{Value, json};
 
-use super::document::{exported, fill_secrets, parse, within};
+use super::document::{HIDDEN, exported, fill_secrets, parse, within};
 use super::plan::{Plan, Step};
 use super::{Difference, DifferenceAction as Action, Section};
-use crate::api::sinks::refusal;
 use crate::api::sinks::settings::SinkSettings;
+use crate::api::sinks::{origin, refusal};
 use crate::error::ApiError;
 
 /// The fields that only a new sink takes.
@@ -65,7 +65,24 @@ fn compare_one(
     known: Option<&Sink>,
 ) -> Result<(), ApiError> {
     let before = known.map(stored_entry).unwrap_or_default();
-    fill_secrets(&mut entry, &before)?;
+    let is_moved = |url: &&str| {
+        *url != HIDDEN
+            && before["url"]
+                .as_str()
+                .is_some_and(|it| origin(it) != origin(url))
+    };
+    let mut stored = before.clone();
+    // A client key is never sent, so it may stay.
+    let is_moved = entry["url"].as_str().filter(is_moved).is_some();
+    if is_moved {
+        stored = json!({ "client_key": before["client_key"] });
+    }
+    fill_secrets(&mut entry, &stored).map_err(|mut error| {
+        if is_moved {
+            error.body.error = "the stored secret is for another scheme, host or port, and is not sent to the new one: set its variable, or provide its file".to_owned();
+        }
+        error
+    })?;
     let settings: SinkSettings = parse(&entry)?;
     let sink = settings.new_sink(name, &plan.cluster.clock)?;
     let Some(difference) = Difference::between("sinks", name, &before, &entry_of(&sink)) else {

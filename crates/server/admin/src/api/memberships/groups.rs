@@ -6,7 +6,8 @@ use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{CONFIRMED_WITHIN, group_filter, unconfirmed};
+use super::{CONFIRMED_WITHIN, group_filter, journal, unconfirmed};
+use crate::access::Identity;
 use crate::audit::Details;
 use crate::error::ApiError;
 use crate::extract::Query;
@@ -50,11 +51,13 @@ pub(super) async fn count(
 
 pub(super) async fn close(
     State(state): State<SharedState>,
+    Extension(identity): Extension<Identity>,
     Query(params): Query<GroupParams>,
 ) -> Result<(StatusCode, Extension<Details>, Json<ClosedGroup>), ApiError> {
     let (filter, began) = (group_filter(&params.filter)?, tokio::time::Instant::now());
     let memberships = &state.formed_cluster()?.memberships;
     let members = memberships.count(&filter).await?;
+    journal::record_closing(&identity, &filter);
     let closing = memberships.close(&filter, CONFIRMED_WITHIN.saturating_sub(began.elapsed()));
     let complete = closing.await.map_err(unconfirmed)?;
     let status = if complete {

@@ -2,13 +2,11 @@
 
 use axum::http::StatusCode;
 use magpie_cluster::{Cluster, SharedSettings};
-use magpie_codec::TopicFilter;
 use serde_json::json;
 
 use super::{Changed, SettingsChange, SettingsChanged, Source, lockout};
 use crate::alarms::of_files;
 use crate::api::alarms::SettingsQuery;
-use crate::api::topics::has_subscribers;
 use crate::error::ApiError;
 use crate::{SettingDefinition, SettingsCatalog, peer_query};
 
@@ -102,11 +100,6 @@ async fn risk(
     Changed { name, from, to, .. }: &Changed,
 ) -> Result<Option<String>, ApiError> {
     match name.as_str() {
-        "cluster.chats" if *to == true => match use_of(cluster, "$chats/").await? {
-            None => use_of(cluster, "$timeline/").await,
-            used => Ok(used),
-        },
-        "cluster.delayed" if *to == true => use_of(cluster, "$delayed/").await,
         "auth.jwt_lifetime_max"
             if cluster.access.policy().borrow().tables().revocation_count() == 0 =>
         {
@@ -129,25 +122,6 @@ async fn risk(
         }
         _ => Ok(catalog.loss(name, from, to).map(str::to_owned)),
     }
-}
-
-/// The sign that an application uses a prefix as ordinary topics, if there is one.
-async fn use_of(cluster: &Cluster, prefix: &str) -> Result<Option<String>, ApiError> {
-    let filter = TopicFilter::try_from(format!("{prefix}#")).expect("a fixed filter");
-    let (retained, _) = cluster
-        .retained
-        .list(&filter, None, 1, Clone::clone)
-        .await?;
-    let sign = if !retained.is_empty() {
-        "has retained messages"
-    } else if has_subscribers(cluster, prefix).await {
-        "has subscribers"
-    } else {
-        return Ok(None);
-    };
-    Ok(Some(format!(
-        "{prefix} {sign}, and will no longer carry ordinary messages"
-    )))
 }
 
 fn invalid(name: &str, why: &str) -> ApiError {

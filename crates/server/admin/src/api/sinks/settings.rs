@@ -158,6 +158,16 @@ impl SinkSettings {
         ])
     }
 
+    /// The credentials of the changed destination that this request does not set, as `--clear` names them.
+    pub(super) fn kept_credentials(&self, new: &Destination) -> Vec<&'static str> {
+        given([
+            ("secrets", !new.secrets.is_empty() && self.secrets.is_none()),
+            ("headers", !new.headers.is_empty() && self.headers.is_none()),
+            ("sasl", new.sasl.is_some() && self.sasl_password.is_none()),
+            ("login", new.password.is_some() && self.password.is_none()),
+        ])
+    }
+
     /// A valid destination with the given fields, and otherwise those of `known`.
     pub(super) fn applied_to(&self, known: Destination) -> Result<Destination, ApiError> {
         if self.url.as_deref().is_some_and(|url| url.ends_with("?...")) {

@@ -41,6 +41,7 @@ async fn set_rule(node: &TestNode, filter: &str, bytes_max: u64, now_ms: u64) {
         now_ms,
         edit_within_s: 0,
         announces_erasures: false,
+        has_chats: false,
         stores_qos0: false,
         user_bytes_per_day: 0,
         restrictions: magpie_state::Restrictions::default(),
