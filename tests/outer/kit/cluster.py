@@ -84,6 +84,14 @@ class Cluster:
         (self.home / "jwt").write_text(logins.SECRET)
         return self.configure({"auth.jwt_secret_file": self.home / "jwt", "cluster.chats": True})
 
+    def without_token(self) -> Self:
+        """Starts the nodes without an API token, as the Debian package does."""
+        for node in self.nodes:
+            at = node.arguments.index("--api-token-file")
+            del node.arguments[at:at + 2]
+            node.token = ""
+        return self
+
     def with_fail_points(self) -> Self:
         """Lets `Node.arm` arm the fail points of a debug build."""
         check(b"FAILPOINTS_FILE" in Path(self.magpie).read_bytes(), f"{self.magpie} has no fail points: use a debug build")

@@ -27,12 +27,12 @@ const COMMON_ERRORS: [(u16, &str, &str); 7] = [
     (
         401,
         "Unauthorized",
-        "The API token or key is missing, wrong, revoked or expired.",
+        "The credential is missing, wrong, revoked or expired, or it is a token of single sign-on for another application.",
     ),
     (
         403,
         "Forbidden",
-        "The request is outside the scope of the API key or is cross-origin, or the node has no API token and is not addressed on loopback.",
+        "The request is outside the credential's scope or is cross-origin, the person has no scope, or the cluster has no credentials and is not addressed on loopback.",
     ),
     (413, "TooLarge", "The body is too large."),
     (415, "NotJson", "The Content-Type is not application/json."),

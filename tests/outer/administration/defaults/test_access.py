@@ -22,13 +22,8 @@ def patterns(node):
 
 @pytest.fixture
 def tokenless(cluster):
-    """A node without an API token, as the Debian package has it."""
-    [node] = cluster.nodes
-    at = node.arguments.index("--api-token-file")
-    del node.arguments[at:at + 2]
-    node.token = ""
-    with cluster:
-        yield node
+    with cluster.without_token():
+        yield cluster.nodes[0]
 
 
 def test_loopback_needs_a_credential_once_there_is_a_key(cluster, tokenless):

@@ -80,8 +80,7 @@ class Service:
         self.programs[name] = self.ends.enter_context(program)
 
     def configure(self):
-        self.ctl("acl", "add", "allow", "subscribe", "user/%u")
-        self.ctl("history", "set", "chat/+", "--for", "365d", "--bytes", "1GiB", "--edit-within", "48h", "--only-stored")
+        self.ctl("history", "set", "chat/+", "--for", "365d", "--bytes", "1GiB", "--chats")
         (self.home / "api.key").write_text(self.ctl("api-key", "add", "messenger", "--scope", "backend"))
         webhook = ("--url", f"http://127.0.0.1:{self.push_port}/", "--secret-file", "webhook.key", "--batch", "20")
         self.ctl("sink", "add", "push", "--filter", "$events/push/+", "--filter", "$events/withdrawn/+", *webhook)

@@ -3,6 +3,7 @@ import ssl
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -31,9 +32,9 @@ class Site:
             (self.cluster.home / f"{node.name}-cas.pem").write_bytes(cas)
             (self.cluster.home / f"{node.name}-lists.pem").write_bytes(lists)
 
-    def connect(self, name: str) -> Client:
+    def connect(self, name: str, **options: Any) -> Client:
         home = self.cluster.home
-        return Client(Certificate(home / f"{name}.pem", home / f"{name}.key").at(Door(self.port, "tls", home / "own-ca.pem")), name)
+        return Client(Certificate(home / f"{name}.pem", home / f"{name}.key").at(Door(self.port, "tls", home / "own-ca.pem")), name, **options)
 
     def admits(self, name: str) -> bool:
         with contextlib.suppress(packets.Closed, ssl.SSLError):

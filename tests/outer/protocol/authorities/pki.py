@@ -85,6 +85,10 @@ def lists(rng: random.Random, ca: Holder) -> list[bytes]:
     return [first]
 
 
+def revoking(device: Holder) -> bytes:
+    return _list(random.Random(0), device.issuer or device, 1, {device.serial: None}, [])
+
+
 def _list(rng: random.Random, ca: Holder, number: int, entries: dict[int, x509.ReasonFlags | None], extensions: list) -> bytes:
     text = rng.choice([ca.text, ca.text, ca.text.upper(), ca.text.replace(" ", "  "), f" {ca.text} "])
     kind = rng.choice([_ASN1Type.UTF8String, _ASN1Type.PrintableString, _ASN1Type.T61String, _ASN1Type.BMPString, _ASN1Type.UniversalString])

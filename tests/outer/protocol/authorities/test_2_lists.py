@@ -6,6 +6,10 @@ from pathlib import Path
 
 import pytest
 
+import packets
+from kit.mqtt.blocking import Client
+from kit.programs import run
+
 from . import pki
 from .conftest import Site
 
@@ -49,3 +53,36 @@ def test_lists_revoke_what_openssl_says(site: Site, seed: int, long: bool) -> No
             verdicts[expected] += 1
     assert verdicts[True] and verdicts[False]
     print(verdicts)
+
+
+def test_a_revocation_ends_a_delayed_will(site: Site) -> None:
+    home, nodes = site.cluster.home, site.cluster.nodes
+    root = pki.Holder("Root CA", None, 1, is_ca=True)
+    stolen, honest = (pki.Holder(name, root, serial, is_ca=False) for serial, name in enumerate(["stolen", "honest"], 2))
+
+    def revoke(device: pki.Holder) -> None:
+        site.install(root.pem, pki.revoking(device))
+        nodes[0].ctl("reload")
+
+    revoke(pki.Holder("retired", root, 4, is_ca=False))
+    for device in (stolen, honest):
+        (home / f"{device.text}.pem").write_bytes(device.pem)
+        (home / f"{device.text}.key").write_bytes(device.key_pem())
+        will = {"will": ("wills", device.text.encode(), 1, False), "will_properties": b"\x18" + (86_400).to_bytes(4)}
+        site.connect(device.text, properties=packets.session_expiry(86_400), **will).close()
+    revoke(stolen)
+    listener = Client(nodes[0].mqtt, "listener")
+    listener.subscribe("wills", qos=1)
+    # A will is due when its session ends.
+    for device in (stolen, honest):
+        nodes[0].ctl("sessions", "delete", device.text)
+    assert listener.receive(packets.PUBLISH).payload == b"honest"
+
+
+def test_a_reload_names_a_certificate_that_is_no_ca(site: Site) -> None:
+    pinned, _ = pki.pinned(random.Random(0))
+    root = pki.Holder("Root CA", None, 1, is_ca=True)
+    site.install(root.pem + pinned.pem, pki.revoking(root))
+    node = site.cluster.nodes[0]
+    for done in (node.ctl("reload"), run([node.magpie, "check-config", *node.arguments[2:]], variables=node.defaults)):
+        assert "CN=pinned" in done.stderr and "Root CA" not in done.stderr

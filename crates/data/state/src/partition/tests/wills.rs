@@ -81,6 +81,25 @@ fn a_will_takes_its_permit_into_the_outbox() {
 }
 
 #[test]
+fn a_delayed_will_takes_its_certificates_to_the_partition_of_its_topic() {
+    let mut replica = Replica::configured();
+    let will = StoredWill {
+        permit: Some(Permit::Client),
+        certificates: Some(b"chain"[..].into()),
+        ..will(b"w", 1)
+    };
+    replica.connect(A1, "phone", true, 60, Some(will));
+    assert_eq!(replica.state.version(), Version::DELAYED_WILLS);
+    replica.apply(&PartitionCommand::EndStream { stream: A1 });
+    replica.pass_s(3);
+    let [(target, Record::DelayedWill(will))] = &replica.sent_out()[..] else {
+        panic!("{:?}", replica.sent_out());
+    };
+    assert_eq!(*target, crate::partition_of("gone", PARTITIONS));
+    assert_eq!(&*will.certificates, b"chain");
+}
+
+#[test]
 fn a_delayed_will_is_never_published_early() {
     let mut replica = Replica::configured();
     replica.connect(A1, "phone", true, 60, Some(will(b"w", 3)));
