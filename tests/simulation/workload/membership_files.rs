@@ -63,7 +63,7 @@ pub(super) async fn observe(world: &World, point: &str) -> Result<(), Violation>
 
 async fn flush_replaced_text(world: &World, membership: &str) -> Result<(), Violation> {
     for data in [json!(TEXT), json!(null)] {
-        let change = Request::new("PUT", membership).with(json!({"data": data}));
+        let change = Request::new("PUT", membership).with(json!({"data": data, "history": "none"}));
         change.insist(world).await;
         Request::new("POST", "erasures/flush").insist(world).await;
         if is_filed(world, TEXT) == data.is_null() {

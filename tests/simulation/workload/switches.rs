@@ -156,9 +156,16 @@ impl Round<'_> {
 
     /// The history of a topic as a backend reads it; empty without a rule.
     async fn history(&self, topic: &str) -> Vec<Value> {
-        let page = Request::new("GET", format!("messages/{}", in_path(topic)));
-        let page = page.accepting(&[404]).insist(self.world).await;
-        page["messages"].as_array().cloned().unwrap_or_default()
+        let (mut messages, mut query) = (Vec::new(), String::new());
+        loop {
+            let page = Request::new("GET", format!("messages/{}{query}", in_path(topic)));
+            let page = page.accepting(&[404]).insist(self.world).await;
+            messages.extend(page["messages"].as_array().into_iter().flatten().cloned());
+            match page["next"].as_str() {
+                Some(next) => query = format!("?before={next}"),
+                None => return messages,
+            }
+        }
     }
 }
 

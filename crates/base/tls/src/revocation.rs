@@ -239,7 +239,7 @@ impl ClientCas {
         let subjects = Vec::from_iter(subjects.take(3).map(|it| it.1.subject().to_string()));
         (!subjects.is_empty()).then(|| {
             format!(
-                "{} of its certificates may not sign others, such as {subjects:?}, so each admits only a client that presents it. \
+                "{} of its certificates may not sign others, such as {subjects:?}, so each admits at most a client that presents it, and only if it is self-signed. \
                  If one is meant as a CA, issue it again with the same key and name, CA:TRUE and keyCertSign",
                 pinned.count()
             )

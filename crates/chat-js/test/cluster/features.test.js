@@ -95,7 +95,8 @@ test('a listener gets each new message once, also after an absence and in a new 
   await publish('chat/bot', ['live']);
   await device.offline();
   await publish('chat/bot', numbers(450));
-  await cluster.join(['chat/joined', 'no-history'], ['bot']);
+  await cluster.join('chat/joined', ['bot']);
+  await cluster.join('no-history', ['bot'], 'none');
   await publish('chat/joined', numbers(2));
   await device.online();
   await publish('no-history', numbers(2));

@@ -260,7 +260,7 @@ test(
 );
 
 test('the filter selects the chats of the list, and the others can be changed', async () => {
-  await cluster.join('other/1', ['dan']);
+  await cluster.join('other/1', ['dan'], 'none');
   const [device] = await member('dan');
   assert.deepEqual(topics(device.client).sort(), ['chat/dan', 'other/1']);
   device.options.filter = 'chat/#';

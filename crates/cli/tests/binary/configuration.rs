@@ -10,7 +10,7 @@ const VARIABLES: [(&str, &str); 2] = [("WORKER_PASSWORD", PASSWORD), ("BACKEND_K
 
 /// An empty cluster, with the guide's example as `cluster.toml`. Its sink leads to the node itself.
 fn start() -> (Node, String) {
-    let node = Node::new(&[("partitions", "1")]).started();
+    let node = Node::new(&[("partitions", "1"), ("trust_loopback", "true")]).started();
     let guide = include_str!("../../../../docs/guides/apply.md");
     let block = guide.split("```").find_map(|it| it.strip_prefix("toml\n"));
     let file = block.unwrap().replace("127.0.0.1:8090", &node.http.address);
@@ -129,8 +129,8 @@ fn a_bad_file_changes_nothing_and_its_error_names_the_line() {
             "user = \"worker\"",
             "unknown field `user`",
         ),
-        ("chats = true", "chats = 7", "true or false"),
-        ("cluster.chats", "cluster.chatz", "cluster.chatz"),
+        ("delayed = true", "delayed = 7", "true or false"),
+        ("cluster.delayed", "cluster.delay", "cluster.delay"),
         ("\"365d\"", "365", "give a period"),
         ("\"365d\"", "\"101y\"", "100 years"),
         ("\"48h\"", "“48h”", "typographic"),
@@ -211,7 +211,7 @@ fn secrets_rotate_and_nothing_is_removed_without_an_order() {
     );
     node.ctl("sink set archive --bytes 2GiB");
     assert_refused(&node, &file, &["lower budget", "--yes"]);
-    assert_refused(&node, "acl = []", &["at least one rule"]);
+    assert_refused(&node, "acl = []\n[history]", &["at least one rule"]);
     let own = node.ctl("api-key add own --scope admin");
     let caller = node.http.with(own["key"].as_str().unwrap());
     let refusal = caller.expect(
@@ -227,7 +227,7 @@ fn secrets_rotate_and_nothing_is_removed_without_an_order() {
         format!("acl = [{rule}]\n[settings]\n[history]\n[sinks]\n[users]"),
     );
     let surplus = [
-        "cluster.chats",
+        "cluster.delayed",
         "allow subscribe everybody user/%u",
         "chat/+",
         "archive",

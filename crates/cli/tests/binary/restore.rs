@@ -29,8 +29,10 @@ fn start(home: &Path, name: &str, flushes: bool) -> Node {
 
 /// Publishes a message with its idempotency key to each topic, and returns their ids.
 fn publish(node: &Node, text: &str) -> Vec<String> {
+    // History stores the key too, and `wait_flushed` must find the text once for each message.
+    let key = text.to_uppercase();
     let publish = |topic| {
-        let body = json!({ "topic": format!("chat/{topic}"), "payload": text, "key": text });
+        let body = json!({ "topic": format!("chat/{topic}"), "payload": text, "key": key });
         id_of(&node.http.expect("POST /publish", body, 200))
     };
     (0..TOPICS).map(publish).collect()

@@ -71,7 +71,7 @@ fn files_decide_when_they_agree_unless_a_value_is_set() {
 #[test]
 fn a_change_is_validated_confirmed_and_audited() {
     let mut node = Node::new(&[("partitions", "1"), ("cluster.retained_max", "1")]).started();
-    assert!(retain(&node, "$chats/old"));
+    assert!(retain(&node, "old"));
     let mut topics = (0..).map(|it: u32| it.to_string());
     until("the limit refuses", || {
         !retain(&node, &topics.next().unwrap())
@@ -90,7 +90,6 @@ fn a_change_is_validated_confirmed_and_audited() {
         ("cluster.down_after 1m", "not cluster-wide"),
         ("publish_check.filters a", "no publish_check.url"),
         ("cluster.message_hold_age 1h", "--yes"),
-        ("cluster.chats true", "$chats/ has retained messages"),
     ] {
         let (code, _, text) = node.run(&format!("ctl settings set {arguments}"));
         assert!(code == 1 && text.contains(error), "{arguments}: {text}");

@@ -25,7 +25,6 @@ use crate::{Config, Error};
 
 /// The longest wait for a read index, and for a replica to apply it, if a stale result is better than none.
 const FRESH_WITHIN: Duration = Duration::from_secs(1);
-const NO_QUORUM: &str = "a partition has no leader with a quorum";
 
 /// This node's access to all partitions, wherever their replicas are. Cheap to clone.
 ///
@@ -215,7 +214,8 @@ impl Partitions {
     /// An index of the partition's log that covers everything committed before this call.
     pub async fn read_index(&self, partition: PartitionId) -> Result<u64, Error> {
         let index = self.read_indexes(partition).ask().await;
-        index.ok_or_else(|| self.outages().explain(partition, NO_QUORUM))
+        let why = "a partition has no leader with a quorum";
+        index.ok_or_else(|| self.outages().explain(partition, why))
     }
 
     /// Repeats a query until the partition's leader answers, or the publish deadline has passed.
@@ -248,7 +248,8 @@ impl Partitions {
     pub async fn current_index(&self, partition: PartitionId) -> Result<u64, Error> {
         let within = self.config.for_call(FRESH_WITHIN) + 2 * self.config.election_timeout;
         let index = timeout(within, self.read_index(partition)).await;
-        index.map_err(|_| self.outages().explain(partition, NO_QUORUM))?
+        let why = "a partition has no leader with a quorum: start the nodes that are down, or ask another node";
+        index.map_err(|_| self.outages().explain(partition, why))?
     }
 
     /// Waits until a replica has applied a [current index](Self::current_index).

@@ -55,6 +55,8 @@ enum Refusal {
     UnknownKey,
     /// The name of the key.
     ExpiredKey(String),
+    /// The node does not know yet whether the cluster has keys.
+    Starting,
     /// The node cannot know whether a key is valid.
     Unconfirmed,
     /// Why the request looks cross-origin, and what to do if it is not.
@@ -110,6 +112,7 @@ impl Refusal {
         match self {
             Self::Token => "no or wrong API token",
             Self::Anonymous => "no credential",
+            Self::Starting => "no credential while the node starts",
             Self::Forwarded => "a forwarded request without a credential",
             Self::UnknownKey => "unknown or revoked API key",
             Self::ExpiredKey(_) => "expired API key",
@@ -181,6 +184,7 @@ impl From<Refusal> for ApiError {
                     "the API key \"{name}\" has expired: `magpie ctl api-key add` makes a new one"
                 ),
             ),
+            Refusal::Starting => Self::unavailable(&"the node is starting"),
             Refusal::Unconfirmed => Self::unavailable(
                 &"this node cannot check API keys, because it is starting or has no quorum: try another node, or use the API token",
             ),

@@ -79,15 +79,16 @@ pub(crate) async fn risk_of_closing(cluster: &Cluster) -> Result<Option<&'static
     }))
 }
 
-/// The risk of removing a rule whose chats may have members.
-pub(crate) fn risk_of_removing(cluster: &Cluster, rule: &HistoryRule) -> Option<&'static str> {
+/// The risk of removing a rule, or only its flag `chats`, if its chats may have members.
+pub(crate) fn risk_of_ending_chats(cluster: &Cluster, rule: &HistoryRule) -> Option<&'static str> {
     if !rule.has_chats || !cluster.memberships.are_used() {
         return None;
     }
     let groups = cluster.status().groups;
     let replicas = groups.iter().filter(|it| it.holds.is_some()).count();
     (replicas < cluster.partitions().into() || groups.iter().any(has_members)).then_some(
-        "removing the rule deletes the history of its chats, and their offline members then miss messages",
+        "the rule's chats may have members. Without the flag chats on any rule, chats are off unless cluster.chats is set. \
+         Without the rule, its history is deleted, and offline members miss messages",
     )
 }
 

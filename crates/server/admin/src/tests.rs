@@ -17,16 +17,21 @@ async fn server(listen: &str, token: Option<&str>) -> Server {
     with_limits(listen, token, Limits::default()).await
 }
 
-async fn with_limits(listen: &str, token: Option<&str>, limits: Limits) -> Server {
-    let config = Config {
+fn config(listen: &str, token: Option<&str>, limits: Limits) -> Config {
+    Config {
         memory: magpie_broker::Memory::default(),
         listen: listen.parse().unwrap(),
         tokens: Tokens::new(token),
-        trusts_loopback: false,
+        // These servers never learn whether their cluster has keys.
+        trusts_loopback: true,
         limits,
         sso: magpie_auth::SsoConfig::default(),
         shared_settings: [].into(),
-    };
+    }
+}
+
+async fn with_limits(listen: &str, token: Option<&str>, limits: Limits) -> Server {
+    let config = config(listen, token, limits);
     Server::bind(config, None, Metrics::unused(), Audit::without_file("n1"))
         .await
         .unwrap()
@@ -147,15 +152,7 @@ async fn who_has_no_token_is_in_the_audit_log_once_and_no_token_is() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("audit.jsonl");
     let audit = Audit::start("n1", Some(&path)).unwrap();
-    let config = Config {
-        memory: magpie_broker::Memory::default(),
-        listen: "127.0.0.1:0".parse().unwrap(),
-        tokens: Tokens::new(["secret"]),
-        trusts_loopback: false,
-        limits: Limits::default(),
-        sso: magpie_auth::SsoConfig::default(),
-        shared_settings: [].into(),
-    };
+    let config = config("127.0.0.1:0", Some("secret"), Limits::default());
     let server = Server::bind(config, None, Metrics::unused(), audit.clone())
         .await
         .unwrap();
@@ -304,16 +301,36 @@ async fn what_does_not_exist_is_told_in_json() {
 
 #[tokio::test]
 async fn only_a_trusted_proxy_names_the_caller() {
-    let headers = "X-Forwarded-For: 192.0.2.1\r\nX-Forwarded-For: 192.0.2.2, 192.0.2.3\r\n";
+    let headers = "Authorization: Bearer secret\r\nX-Forwarded-For: 192.0.2.1\r\nX-Forwarded-For: 192.0.2.2, 192.0.2.3\r\n";
     for (proxy, expected) in [("127.0.0.1", "192.0.2.3:"), ("192.0.2.3", "127.0.0.1:")] {
         let limits = Limits {
             trusted_proxies: vec![proxy.parse().unwrap()],
             ..Limits::default()
         };
-        let server = with_limits("127.0.0.1:0", None, limits).await;
+        let server = with_limits("127.0.0.1:0", Some("secret"), limits).await;
         let body = check(&server, "GET /api/v1/whoami", headers, 200).await;
         assert!(body.contains(&format!("\"remote\":\"{expected}")), "{body}");
     }
+}
+
+#[tokio::test]
+#[cfg_attr(target_os = "macos", ignore = "abstract sockets need Linux")]
+async fn a_starting_node_serves_only_its_own_user_and_the_diagnostic_paths() {
+    let config = Config {
+        trusts_loopback: false,
+        ..config("127.0.0.1:0", None, Limits::default())
+    };
+    let server = Server::bind(config, None, Metrics::unused(), Audit::without_file("n1"));
+    let server = server.await.unwrap();
+    check(&server, "GET /api/v1/whoami", "", 200).await;
+    check(&server, "GET /nothing", "", 503).await;
+    let address = server.address().to_string();
+    let token = tokio::task::spawn_blocking(move || crate::local_token(&address));
+    let header = format!(
+        "Authorization: Bearer {}\r\n",
+        token.await.unwrap().unwrap()
+    );
+    check(&server, "GET /nothing", &header, 404).await;
 }
 
 /// A server on which nothing times out during a test.

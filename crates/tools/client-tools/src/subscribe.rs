@@ -351,7 +351,8 @@ impl Subscriber<'_> {
         Ok(None)
     }
 
-    /// Reports each refused filter, and fails if all were refused.
+    /// Reports each refused filter, and fails if all were refused. With `--retained-only`, one is
+    /// enough, because a script would take the rest for the whole state.
     fn check_suback(&self, suback: &SubAck) -> Result<(), Failure> {
         let mut refusal = None;
         for (filter, reason) in self.filters.iter().zip(&suback.reasons) {
@@ -365,7 +366,10 @@ impl Subscriber<'_> {
             }
         }
         match refusal {
-            Some(reason) if suback.reasons.iter().all(|reason| reason.is_error()) => {
+            Some(reason)
+                if self.args.selection.retained_only
+                    || suback.reasons.iter().all(|reason| reason.is_error()) =>
+            {
                 Err(Error::Rejected {
                     packet: "SUBSCRIBE",
                     reason,

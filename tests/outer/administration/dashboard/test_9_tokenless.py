@@ -43,7 +43,7 @@ def test_chats_close_the_cluster_and_the_first_key_closes_the_dashboard(magpie):
         page.press("Add")
         page.see("Copy the key now")
         page.evaluate("import('/dashboard/api.js').then((api) => api.ask('status')).catch((error) => error.status)")
-        key = page.evaluate("document.querySelector('dialog textarea').value")
+        key = page.value("Key")
         page.press("Done")
         sign_in(page, key)
         page.press("Revoke first")

@@ -86,6 +86,7 @@ def test_stored_credentials_reach_no_new_host_unasked(cluster, node):
         exported = node.api.get("/configuration")["configuration"]["sinks"]["hook"]
         refusal = node.api.call("POST", "/configuration?confirm=true", {"sinks": {"hook": exported | {"url": other, "probe": True}}}, 400)
         assert refusal["field"] == "sinks.hook.headers.authorization" and leaked == []
+        node.api.call("PUT", "/sinks/hook", {"headers": exported["headers"], "probe": False}, 400)
         node.api.call("PUT", "/sinks/hook", {"url": "http://127.0.0.1:1/v2", "probe": False})
         node.api.call("PUT", "/sinks/hook?confirm=true", {"url": other})
         assert set(leaked) == {"Bearer secret"}

@@ -38,6 +38,12 @@ def test_the_last_state_has_each_meter_once(node):
         updater.join()
 
 
+def test_the_last_state_fails_if_a_filter_is_refused(node):
+    node.ctl("acl", "add", "allow", "subscribe", "on/#")
+    done = run([node.magpie, "sub", "-p", node.mqtt, "-t", "on/#", "-t", "no/#", "--retained-only"], code=None)
+    assert done.returncode != 0 and "refuses no/#" in done.stderr
+
+
 def test_a_node_without_a_cluster_lists_no_members(magpie):
     cluster = Cluster(magpie, 3, CALM)
     node = cluster.nodes[0]

@@ -45,6 +45,7 @@ def test_a_chat_needs_a_history_rule(node):
     node.api.join([("ann", "chat/g/42")], history="none")
     node.api.join([("ann", "chat/42"), ("ann", "news/#")])
     node.api.join([("ann", "chat/g/41")], **{"if": "present"})
+    node.ctl("membership", "add", "ann", "chat/g/42", "--if", "present", "--history", "all", code=1)
     assert "no history rule" in node.ctl_json("explain", "history", "ann", "chat/g/41")["why"]
 
 
@@ -67,7 +68,11 @@ def test_one_flag_makes_safe_chats(node):
     assert node.ctl_json("apply", exported, "--prune")["differences"] == []
 
     assert "--yes" in node.ctl("history", "remove", "chat/+", code=1).stderr
-    node.ctl(*command, "--chats=false")
+    assert "--yes" in node.ctl(*command, "--chats=false", code=1).stderr
+    exported.write_text('[history."chat/+"]\nfor = "90d"\n')
+    assert "--yes" in node.ctl("apply", exported, code=1).stderr
+    assert "chats stay on" in node.ctl("settings", "set", "cluster.chats", "false").stderr
+    node.ctl(*command, "--chats=false", "--yes")
     assert "--chats" in node.api.call("GET", path("users", "ann", "chats"), status=409)["error"]
 
 
@@ -105,12 +110,19 @@ def test_a_feature_that_is_off_names_its_remedy(node):
     wait_until("the alarm ends", 30, lambda: ("sink_without_source", None) not in node.alarms())
 
 
+def test_a_stored_subscription_to_a_reserved_prefix_can_be_removed(node):
+    filters = ["$from/all/a", "$history/#", "$chats/#"]
+    ann = device(node, "ann", version=5, claims={"subscriptions": filters})
+    ann.send(packets.unsubscribe(filters))
+    assert ann.receive(packets.UNSUBACK).payload == bytes(3)
+
+
 def test_the_audit_log_repeats_the_changes_that_a_restore_undoes(cluster, node):
     node.api.call("POST", "/acl", CLOSING, 201)
     node.api.join([("ann", "a"), ("ben", "a")], qos=2, data="a role")
     node.ctl("backup", backup := cluster.home / "backup")
     assert json.loads(run([cluster.magpie, "inspect", "--json", backup]).stdout)["memberships"] == 2
-    node.api.leave([("ben", "a")])
+    node.ctl("user", "erase", "ben", "--yes")
     node.ctl("membership", "close", "a", "--yes")
 
     def requests():

@@ -34,19 +34,19 @@ def connack(node: Node, **options: Any) -> str:
 
 
 def test_claims_from_before_the_rule_reach_no_page_queue_or_sink(cluster: Cluster) -> None:
-    """The properties are ordinary ones until a rule enables edits. From then on, no receiver gets those that were never verified."""
+    """A claim about a foreign id is an ordinary property until a rule enables edits. From then on, no receiver gets it."""
     node, topic, lasting = cluster.nodes[0], "chat/forged", packets.session_expiry(600)
     absent = device(node, "ben", "absent", version=5, properties=lasting)
     absent.subscribe(topic, qos=1)
     absent.close(in_order=True)
     original = node.api.publish(topic, sender="ann")
     node.api.call("POST", "/publish", {"topic": topic, "edits": original}, 409)
-    accepted(device(node, "eve", version=5), topic, b"forged", user_property("magpie-edits", original) + user_property("kept", "1"))
+    accepted(device(node, "eve", version=5), topic, b"forged", user_property("magpie-edits", "foreign") + user_property("kept", "1"))
 
     def newest() -> Any:
         return node.api.get("/messages/chat%2Fforged")["messages"][0]
 
-    assert ("edits" in newest(), newest()["user_properties"]) == (False, [["magpie-edits", original], ["kept", "1"]])
+    assert ("edits" in newest(), newest()["user_properties"]) == (False, [["magpie-edits", "foreign"], ["kept", "1"]])
     set_window(node, 3600)
     assert ("edits" in newest(), newest()["user_properties"]) == (False, [["kept", "1"]])
     absent = device(node, "ben", "absent", version=5, clean=False, properties=lasting)

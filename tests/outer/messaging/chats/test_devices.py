@@ -181,12 +181,12 @@ def test_erasures_are_announced_under_a_rule_that_asks_for_it(cluster: Cluster) 
 
 def test_a_notice_reaches_a_client_whose_buffer_is_full_of_messages(cluster: Cluster) -> None:
     node = cluster.nodes[0]
-    node.api.join([("ida", "loud/1")])
+    node.api.join([("ida", "loud/1")], history="none")
     ida = device(node, "ida")
     ask(ida)
     for _ in range(12):
         node.api.publish("loud/1", "x" * 600_000)
-    node.api.join([("ida", "loud/2")])
+    node.api.join([("ida", "loud/2")], history="none")
     notice(ida, "joined", topic="loud/2")
 
 

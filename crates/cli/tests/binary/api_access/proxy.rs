@@ -32,6 +32,7 @@ fn proxy(mut answer: impl FnMut(&str) -> (String, String) + Send + 'static) -> S
 fn reads_follow_a_redirect_and_changes_report_it() {
     let mut node = guarded(&[]);
     node.unset("api_token_file");
+    node.use_token("");
     node.start();
     node.http
         .with("")

@@ -150,11 +150,13 @@ fn a_key_is_shown_once_expires_and_is_then_deleted() {
 fn a_key_keeps_its_scope_on_a_node_without_a_token() {
     let mut node = guarded(&[]);
     node.unset("api_token_file");
+    node.use_token("");
     node.start();
     let key = add_key(&node, "monitor --scope read");
     node.http.with(&key).expect("POST /publish", MESSAGE, 403);
+    node.http.with("").expect("POST /publish", MESSAGE, 401);
+    node.prints("ctl api-key remove monitor --yes");
     node.http.with("").expect("POST /publish", MESSAGE, 200);
-    node.prints("ctl api-key remove monitor");
     node.http.with(&key).expect("GET /status", "", 401);
 }
 
@@ -162,6 +164,7 @@ fn a_key_keeps_its_scope_on_a_node_without_a_token() {
 fn off_loopback_a_node_without_a_token_accepts_only_keys() {
     let mut node = guarded(&[]);
     node.unset("api_token_file");
+    node.use_token("");
     node.start();
     let admin = node.http.with(&add_key(&node, "root --scope admin"));
     let reader = node.http.with(&add_key(&node, "monitor --scope read"));

@@ -52,8 +52,13 @@ pub(super) struct Survey {
 
 impl Survey {
     pub(super) fn start() -> Self {
-        let settings =
-            ["allow_anonymous", "cluster.chats", "cluster.delayed"].map(|key| (key, "true"));
+        let settings = [
+            "allow_anonymous",
+            "trust_loopback",
+            "cluster.chats",
+            "cluster.delayed",
+        ]
+        .map(|key| (key, "true"));
         Self {
             cluster: Cluster::new(&settings).started(),
             told: BTreeSet::new(),

@@ -153,8 +153,10 @@ fn users(api: &mut Api, cluster: &Cluster) {
     api.call(
         "PUT /users/bob/memberships/g%2F1",
         &json!({ "publish": true }),
-        200,
+        409,
     );
+    let without_history = json!({ "publish": true, "history": "none" });
+    api.call("PUT /users/bob/memberships/g%2F1", &without_history, 200);
     let changes = json!({ "add": [{ "user": "bob", "filter": "g/2/#", "history": "all" }], "remove": [{ "user": "ann", "filter": "g/1" }] });
     api.call("POST /memberships", &changes, 200);
     api.list("GET /users/bob/memberships", "memberships");
@@ -340,11 +342,9 @@ fn sinks(api: &mut Api) {
     // This receiver never answers.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/", silent.local_addr().unwrap());
-    api.call(
-        "PUT /sinks/a",
-        &json!({ "url": url, "timeout_ms": 100, "probe": false }),
-        200,
-    );
+    let moved = json!({ "url": url, "timeout_ms": 100, "probe": false });
+    api.call("PUT /sinks/a", &moved, 409);
+    api.call("PUT /sinks/a?confirm=true", &moved, 200);
     let message = json!({ "topic": "sent/a", "payload": "x", "qos": 1 });
     let id = api.http.expect("POST /publish", message, 200)["id"].take();
     until("it blocks", || {

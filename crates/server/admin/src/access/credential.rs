@@ -66,7 +66,9 @@ impl Credential {
         Self {
             access,
             offered: offered(headers).unwrap_or_default(),
-            is_anonymous: !headers.contains_key(AUTHORIZATION),
+            // A script sends the scheme alone if its variable for the key is empty.
+            is_anonymous: (headers.get(AUTHORIZATION))
+                .is_none_or(|it| it.as_bytes().eq_ignore_ascii_case(b"bearer")),
             is_forwarded: OF_PROXIES.iter().any(|it| headers.contains_key(*it)),
             foreign_host: foreign_host(headers),
             is_diagnostic: DIAGNOSTIC.contains(&path),
@@ -141,7 +143,7 @@ impl Credential {
             )));
         }
         if has_keys.is_none() && !access.trusts_loopback && !self.is_diagnostic {
-            return Err(Refusal::Unconfirmed);
+            return Err(Refusal::Starting);
         }
         Ok(None)
     }

@@ -18,6 +18,7 @@ use super::clients::client_id;
 use super::devices::SessionPage;
 use super::erasures::{self, ErasedMessages};
 use super::memberships;
+use crate::access::Identity;
 use crate::audit::Details;
 use crate::error::{ApiError, CLUSTER_REFUSES};
 use crate::extract::{Path, Query};
@@ -129,6 +130,7 @@ impl PeerQuery for UserRetainedQuery {
 
 async fn erase(
     State(state): State<SharedState>,
+    Extension(identity): Extension<Identity>,
     Path(name): Path<String>,
     Query(params): Query<Params>,
 ) -> Result<(Extension<Details>, Json<Erased>), ApiError> {
@@ -137,14 +139,19 @@ async fn erase(
         return Err(ApiError::bad_request(&"wait needs messages=true").field("wait"));
     }
     // In a task of its own, so that it completes even if the caller disconnects.
-    let erasing = tokio::spawn(erase_all(Arc::clone(&state), name, params));
+    let erasing = tokio::spawn(erase_all(Arc::clone(&state), identity, name, params));
     let erased = erasing.await;
     let erased = erased.unwrap_or_else(|error| Err(ApiError::unavailable(&error)))?;
     let details = json!({ "sessions": erased.sessions, "connections": erased.connections, "retained": erased.retained, "memberships": erased.memberships, "messages": messages, "wait": wait });
     Ok((Extension(Details(details)), Json(erased)))
 }
 
-async fn erase_all(state: SharedState, user: String, params: Params) -> Result<Erased, ApiError> {
+async fn erase_all(
+    state: SharedState,
+    identity: Identity,
+    user: String,
+    params: Params,
+) -> Result<Erased, ApiError> {
     state.formed_cluster()?.outages.check_all()?;
     // Before connections are closed: with some of them their session ends, too.
     let mut clients = sessions(&state, &user).await?;
@@ -156,7 +163,7 @@ async fn erase_all(state: SharedState, user: String, params: Params) -> Result<E
             .remember_chats(&user)
             .await?;
     }
-    let memberships = memberships::remove_all(state.formed_cluster()?, &user).await;
+    let memberships = memberships::remove_all(state.formed_cluster()?, &identity, &user).await;
     let memberships = memberships
         .map_err(|error| error.context("not all memberships were removed, repeat the request"))?;
     let kick = KickUserQuery { user: user.clone() };

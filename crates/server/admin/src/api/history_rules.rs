@@ -39,7 +39,7 @@ pub(super) fn routes() -> Vec<Route> {
             )
             .parameter("filter", "The topic filter.")
             .response(200, "The rule is in force: history keeps the matching QoS 1 and 2 messages from now on, except those in `direct_filters`. With `qos0`, it keeps the QoS 0 messages too.")
-            .response(409, "The cluster has 32 rules, `chats` needs a newer data format, or `close` needs `confirm`."),
+            .response(409, "The cluster has 32 rules, `chats` needs a newer data format, or the change needs `confirm`."),
         Route::delete("/history-rules/{filter}", remove)
             .scopes(&[Admin])
             .audited("history.remove")
@@ -106,7 +106,8 @@ pub struct SetParams {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[cfg_attr(test, schemars(!skip_serializing_if))]
     pub close: bool,
-    /// Closes the cluster even if it has clients or sessions, which lose their access.
+    /// Closes the cluster even if it has clients or sessions, which lose their access. Ends `chats`
+    /// even if the cluster has memberships.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[cfg_attr(test, schemars(!skip_serializing_if))]
     pub confirm: bool,
@@ -172,7 +173,12 @@ async fn set(
     let parsed = stored_filter(&filter).map_err(|error| error.field("filter"))?;
     let limits = limits.checked()?;
     let cluster = state.current_cluster().await?;
-    let rule = limits.applied_to(cluster, find(cluster, &filter).as_ref(), parsed)?;
+    let known = find(cluster, &filter);
+    let rule = limits.applied_to(cluster, known.as_ref(), parsed)?;
+    let ended = known.filter(|_| !rule.has_chats && !params.confirm);
+    if let Some(risk) = ended.and_then(|it| protection::risk_of_ending_chats(cluster, &it)) {
+        return Err(ApiError::unconfirmed(risk));
+    }
     let mut details = limits_of(&rule);
     let closes = params.close && limits.chats == Some(true) && state.policy()?.is_open();
     if closes {
@@ -206,7 +212,7 @@ async fn remove(
     let cluster = state.current_cluster().await?;
     let absent = || ApiError::not_found(format!("there is no history rule \"{filter}\""));
     let rule = find(cluster, &filter).ok_or_else(absent)?;
-    if let Some(risk) = protection::risk_of_removing(cluster, &rule).filter(|_| !confirm) {
+    if let Some(risk) = protection::risk_of_ending_chats(cluster, &rule).filter(|_| !confirm) {
         return Err(ApiError::unconfirmed(risk));
     }
     let change = HistoryChange::Remove { filter };

@@ -357,15 +357,17 @@ async fn apply(
     changes: &[MembershipRequest],
 ) -> Result<MembershipReport, ApiError> {
     let cluster = state.formed_cluster()?;
-    let added = changes
-        .iter()
-        .filter(|it| !matches!(it.condition, MembershipCondition::Present(_)));
-    let added = added.filter_map(|it| Some((&it.change.filter, it.change.options?)));
-    if added.clone().next().is_some() {
+    let may_add = |it: &MembershipRequest| {
+        it.change.options.is_some() && !matches!(it.condition, MembershipCondition::Present(_))
+    };
+    if changes.iter().any(may_add) {
         protection::check_new_memberships(state).await?;
     }
-    let chats = added.filter(|(_, options)| options.history != VisibleHistory::None);
-    protection::check_history(state, &Vec::from_iter(chats.map(|it| it.0))).await?;
+    let chats = changes.iter().filter(|it| {
+        let is_kept = matches!(it.condition, MembershipCondition::Present(kept) if kept.history);
+        !is_kept && (it.change.options).is_some_and(|it| it.history != VisibleHistory::None)
+    });
+    protection::check_history(state, &Vec::from_iter(chats.map(|it| &it.change.filter))).await?;
     journal::record(identity, changes);
     let outcomes = cluster.memberships.change(changes, CONFIRMED_WITHIN).await;
     let outcomes = outcomes.map_err(unconfirmed)?;
@@ -437,7 +439,11 @@ fn warning(
 }
 
 /// Removes all memberships of a user, and counts them.
-pub(super) async fn remove_all(cluster: &Cluster, user: &str) -> Result<usize, ApiError> {
+pub(super) async fn remove_all(
+    cluster: &Cluster,
+    identity: &Identity,
+    user: &str,
+) -> Result<usize, ApiError> {
     // No client can have an invalid name.
     let Ok(user) = Text::try_from(user) else {
         return Ok(0);
@@ -453,6 +459,7 @@ pub(super) async fn remove_all(cluster: &Cluster, user: &str) -> Result<usize, A
             options: None,
         });
         let changes: Vec<_> = changes.map(MembershipRequest::from).collect();
+        journal::record(identity, &changes);
         cluster
             .memberships
             .change(&changes, CONFIRMED_WITHIN)

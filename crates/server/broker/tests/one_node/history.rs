@@ -216,12 +216,12 @@ async fn a_message_keeps_its_properties_and_an_answer_repeats_the_correlation_da
 
 /// [MQTT-3.3.2-3], [MQTT-3.3.2-3 v3.1.1]: the deviation lasts only while a rule exists.
 #[tokio::test]
-async fn the_topics_are_reserved_only_while_a_rule_exists() {
+async fn the_topics_are_reserved() {
     let node = TestNode::start().await;
     let mut watcher = TestClient::connect(node.address, "watcher").await;
-    watcher.subscribe("$history/#", QOS1).await;
-    watcher.publish("$history/chat/a", QOS1, "ordinary").await;
-    assert_eq!(text(&watcher.next().await), "ordinary");
+    watcher.subscribe("$history/#", QOS0).await;
+    watcher.put(message("$history/chat/a", QOS1, "{}")).await;
+    assert_eq!(watcher.next_json().await["code"], "no_history");
 
     node.keep("chat/#", 3600).await;
     for version in VERSIONS {

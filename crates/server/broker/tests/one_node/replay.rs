@@ -267,17 +267,12 @@ async fn a_repeated_subscribe_replays_only_from_a_new_start() {
 }
 
 #[tokio::test]
-async fn the_prefix_is_reserved_only_while_a_rule_exists() {
+async fn the_prefix_is_reserved() {
     let node = TestNode::start_with(|config| config.history.replays_per_client = 4).await;
     let mut client = TestClient::connect(node.address, "client").await;
-    client.subscribe("$from/all/chat/a", QOS1).await;
-    client.publish("$from/all/chat/a", QOS1, "ordinary").await;
-    assert_eq!(client.next_payloads(1).await, ["ordinary"]);
+    let without_a_rule = reason(&mut client, "$from/all/chat/a").await;
+    assert_eq!(without_a_rule, ReasonCode::ImplementationSpecificError);
     keep(&node, "chat/#").await;
-    assert_eq!(
-        client.unsubscribe("$from/all/chat/a").await,
-        ReasonCode::Success
-    );
     for (filter, expected) in [
         ("$from/#", ReasonCode::TopicFilterInvalid),
         ("$from/all/", ReasonCode::TopicFilterInvalid),
@@ -306,7 +301,7 @@ async fn the_prefix_is_reserved_only_while_a_rule_exists() {
 }
 
 #[tokio::test]
-async fn no_client_can_publish_a_notice_while_a_rule_exists() {
+async fn no_client_can_publish_a_notice() {
     let node = TestNode::start().await;
     let with_will = |topic| Greeting {
         will: Some(Box::new(Will {
@@ -320,28 +315,16 @@ async fn no_client_can_publish_a_notice_while_a_rule_exists() {
         ..Greeting::default()
     };
     let mut watcher = TestClient::connect(node.address, "watcher").await;
-    watcher.subscribe("$from/gap", QOS1).await;
-    watcher.subscribe("$history/#", QOS1).await;
-    watcher.publish("$from/gap", QOS1, "ordinary").await;
-    assert_eq!(watcher.next_payloads(1).await, ["ordinary"]);
-    let early = [
-        TestClient::greet(node.address, "a", with_will("$from/gap")).await,
-        TestClient::greet(node.address, "b", with_will("$history/chat/a")).await,
-    ];
-
-    keep(&node, "chat/#").await;
     watcher.send_publish("$from/gap", QOS1, "forged").await;
     let answer = watcher.receive_answer().await;
     assert!(
         matches!(&answer, Packet::PubAck(it) if it.reason == ReasonCode::NotAuthorized),
         "{answer:?}"
     );
-    let (_, connack) = TestClient::try_greet(node.address, "c", with_will("$from/gap")).await;
-    assert_eq!(connack.reason, ReasonCode::NotAuthorized);
-    drop(early);
-    node.gone("a").await;
-    node.gone("b").await;
-    watcher.hears_nothing().await;
+    for topic in ["$from/gap", "$history/chat/a", "$chats/a", "$timeline/"] {
+        let (_, connack) = TestClient::try_greet(node.address, "c", with_will(topic)).await;
+        assert_eq!(connack.reason, ReasonCode::NotAuthorized, "{topic}");
+    }
 }
 
 #[tokio::test]

@@ -102,6 +102,7 @@ async fn check_costs(partitions: usize) {
     let mut running = Node::new(&settings).started();
     let node = &running;
     node.add_user("first", "first");
+    node.ctl("history set c/# --for 1h");
     for chat in 0..2 {
         change(node, &format!("membership add first c/first-{chat}"));
     }

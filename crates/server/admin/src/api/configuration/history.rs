@@ -51,7 +51,7 @@ pub(super) async fn compare(plan: &mut Plan<'_>, wanted: &Section) -> Result<(),
         let is_empty = usage
             .iter()
             .any(|it| it.rule.id == rule.id && it.bytes == 0);
-        let risk = protection::risk_of_removing(plan.cluster, &rule)
+        let risk = protection::risk_of_ending_chats(plan.cluster, &rule)
             .or_else(|| (!is_empty).then_some("removing the rule deletes its history"));
         let difference = Difference {
             risk: risk.map(str::to_owned),
@@ -75,10 +75,14 @@ fn compare_one(plan: &mut Plan<'_>, filter: &str, entry: &Value) -> Result<(), A
     let rule = limits.applied_to(plan.cluster, None, stored_filter(filter)?)?;
     let before = known.as_ref().map(limits_of).unwrap_or_default();
     if let Some(difference) = Difference::between("history", filter, &before, &limits_of(&rule)) {
-        let is_lower = known
-            .is_some_and(|it| rule.retention_s < it.retention_s || rule.bytes_max < it.bytes_max);
-        let risk = "the lower limits delete the history beyond them";
-        plan.add(difference.risky_if(is_lower, risk), Step::SetHistory(rule));
+        let risk = known.and_then(|known| {
+            if rule.retention_s < known.retention_s || rule.bytes_max < known.bytes_max {
+                return Some("the lower limits delete the history beyond them");
+            }
+            protection::risk_of_ending_chats(plan.cluster, &known).filter(|_| !rule.has_chats)
+        });
+        let risk = risk.map(str::to_owned);
+        plan.add(Difference { risk, ..difference }, Step::SetHistory(rule));
     }
     Ok(())
 }

@@ -62,6 +62,15 @@ impl Plan {
             );
             changes.push(change);
         }
+        if request.set.contains_key("cluster.chats")
+            && after["cluster.chats"] == false
+            && let Some(rule) = cluster.history.rules().iter().find(|it| it.has_chats)
+        {
+            let filter = rule.filter.as_str();
+            warnings.push(format!(
+                "chats stay on, because the history rule {filter:?} has the flag chats"
+            ));
+        }
         Ok(Self {
             next,
             result: SettingsChanged { changes, warnings },

@@ -10,6 +10,7 @@ use magpie_sink::{BodyFormat, Compression, ContentType, Destination, Invalid, Mq
 use magpie_state::SinkStart;
 use serde::{Deserialize, Serialize};
 
+use crate::api::configuration::HIDDEN;
 use crate::api::history_rules::stored_filter;
 use crate::error::ApiError;
 
@@ -173,6 +174,25 @@ impl SinkSettings {
         if self.url.as_deref().is_some_and(|url| url.ends_with("?...")) {
             let what = "this is the URL as it is listed, without its query: give the whole URL";
             return Err(ApiError::bad_request(&what).field("url"));
+        }
+        let texts = [
+            &self.url,
+            &self.sasl_password,
+            &self.client_key,
+            &self.password,
+        ]
+        .into_iter()
+        .flatten();
+        let headers = self.headers.iter().flat_map(BTreeMap::values);
+        if texts
+            .chain(headers)
+            .chain(self.secrets.iter().flatten())
+            .any(|it| it == HIDDEN)
+        {
+            let what = format!(
+                "{HIDDEN} is no secret: give the real one, or leave its field out to keep it"
+            );
+            return Err(ApiError::bad_request(&what));
         }
         // A secret goes with the setting that it belongs to.
         let unless_removed = |secret: Option<String>, owner: &Option<String>| {
