@@ -86,7 +86,7 @@ pub struct Misfit {
     pub is_for_us: bool,
     /// The check that has failed.
     pub why: &'static str,
-    /// What the token and the settings have, and the remedy.
+    /// The values of the token and of the settings, and the remedy.
     pub details: String,
 }
 

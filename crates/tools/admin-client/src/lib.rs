@@ -65,7 +65,7 @@ pub struct HttpArgs {
 /// The error of a request that the node carries out only with a confirmation.
 #[derive(Debug)]
 pub struct Unconfirmed {
-    /// What the request would cause.
+    /// The harm that the request could do.
     pub risk: String,
 }
 

@@ -63,7 +63,7 @@ def test_members_of_a_group_are_added_changed_and_removed(page, nodes):
     page.see("This user is in no group.")
     assert stored() == [("anna", True, 2)], f"the members are {stored()}"
     page.see("This user is in no chat.")
-    nodes[1].api.call("PUT", "/users/cleo/memberships/chat%2F7")
+    nodes[1].api.call("PUT", "/users/cleo/memberships/chat%2F7", {"history": "none"})
     page.open("user/cleo")
     wait_until("the chat is shown", 15, lambda: page.lines("main section tbody td")[:2] == ["chat/7", "0"])
 

@@ -168,12 +168,13 @@ pub(crate) async fn promptly<T>(
     let step_ms = world.plan.latency_max_ms + distance_ms + world.plan.sync_max_ms;
     let limit = Duration::from_millis(PROMPT_MS + PROMPT_STEPS * step_ms);
     let start = Instant::now();
-    let result = timeout(limit, operation).await;
-    tell(
-        "observer",
-        format_args!("{what} took {:?}", start.elapsed()),
-    );
+    // The further wait tells a slow operation from one that is stuck.
+    let result = timeout(3 * limit, operation).await;
+    let took = start.elapsed();
+    tell("observer", format_args!("{what} took {took:?}"));
     result
-        .with_context(|| format!("{what} took over {limit:?}"))?
+        .ok()
+        .filter(|_| took <= limit)
+        .with_context(|| format!("{what} took {took:?}, and the limit is {limit:?}"))?
         .with_context(|| format!("{what} failed"))
 }
