@@ -62,7 +62,8 @@ def test_a_revocation_ends_a_delayed_will(site: Site) -> None:
 
     def revoke(device: pki.Holder) -> None:
         site.install(root.pem, pki.revoking(device))
-        nodes[0].ctl("reload")
+        # The leader of the session's partition checks the will, with its own lists.
+        nodes[0].ctl("reload", "--all-nodes")
 
     revoke(pki.Holder("retired", root, 4, is_ca=False))
     for device in (stolen, honest):
