@@ -32,7 +32,7 @@ pub(crate) fn confirming<T>(
     send: impl Fn(&Confirmation) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     send(&Confirmation { confirm: yes }).or_else(|error| {
-        accept_risk(&escape(&error.downcast::<Unconfirmed>()?.risk).to_string())?;
+        accept_risk(&escape(&error.downcast::<Unconfirmed>()?.risk))?;
         send(&Confirmation { confirm: true })
     })
 }

@@ -15,7 +15,7 @@ use magpie_state::HistoryChange;
 use serde_json::{Value, json};
 
 use crate::ALL_QOS;
-use crate::client::{Greeting, TestClient, message, text};
+use crate::client::{Greeting, TestClient, message};
 use crate::node::TestNode;
 
 const QOS0: QoS = QoS::AtMostOnce;
