@@ -106,7 +106,7 @@ def test_all_nodes_agree_on_messages(operator: Operator) -> None:
     sent = [operator.api("POST /publish", {"topic": "chat/1", "payload": name, "retain": True})["id"] for name in NAMES]
     operator.always(f"GET /messages/chat%2F1/{sent[-1]}", itemgetter("payload"), NAMES[-1])
     operator.always("history show chat/1", column("messages", "id"), sent)
-    operator.always("GET /users/ann/timeline", column("messages", "id"), sent[::-1])
+    operator.always("GET /users/ann/timeline", column("messages", "id"), sent)
     operator.api("PUT /users/ann/chats/chat%2F1", {"read": sent[0]})
     operator.always("membership chats ann", column("chats", "unread"), [3])
     operator.always("POST /unread", itemgetter("users"), {"ann": {"unread": 3, "chats": 1, "mentions": 0}}, body={"users": ["ann"]})
