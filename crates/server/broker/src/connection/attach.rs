@@ -7,21 +7,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use crate::auth::credentials::stored_certificates;
-use crate::auth::reserved_topics::is_request;
 use magpie_audit::What;
 use magpie_auth::IdClaim;
 use magpie_cluster::Attach;
-use magpie_codec::ReasonCode;
-use magpie_codec::Will;
+use magpie_codec::{ReasonCode, Will};
 use magpie_inbox::QueueLock;
 use magpie_router::CacheLimits;
 use magpie_session::{Answer, Eviction, Ticket};
 use magpie_state::{ClientId, ShareSession, StoredWill, Version};
 
 use super::Driver;
-use crate::auth::credentials::client_key;
+use crate::auth::credentials::{client_key, stored_certificates};
 use crate::auth::reserved_topics::bridge_of;
+use crate::auth::reserved_topics::is_request;
 use crate::handle::ConnectInfo;
 use crate::mailbox::{AttachRefusal, AttachResult};
 use crate::memory::Action;
