@@ -10,6 +10,7 @@ mod live;
 mod long_work;
 mod opaque_arc;
 mod spawn;
+mod throttle;
 mod ticks;
 
 pub use background::spawn_background;
@@ -19,4 +20,5 @@ pub use live::Live;
 pub use long_work::{WAKES_PER_STEP, give_way, off_worker, visit_clients};
 pub use opaque_arc::OpaqueArc;
 pub use spawn::{spawn, spawn_blocking};
+pub use throttle::Throttle;
 pub use ticks::{tick, tick_after, ticks};
