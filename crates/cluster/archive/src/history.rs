@@ -20,7 +20,7 @@ mod deleted;
 mod expiry;
 pub(crate) mod export;
 pub(crate) mod fill;
-mod give_up;
+pub(crate) mod give_up;
 mod handle;
 pub(crate) mod kinds;
 mod lead;
@@ -33,13 +33,12 @@ pub(crate) mod window;
 
 use std::sync::Arc;
 
+pub use handle::{History, HistoryUsage};
 use magpie_control::{ControlGroup, Members};
 use magpie_partitions::Partitions;
 use tokio::sync::Semaphore;
 
 use crate::replica::blocking;
-
-pub use handle::{History, HistoryUsage};
 
 /// The background work on history. Cheap to clone.
 #[derive(Clone)]

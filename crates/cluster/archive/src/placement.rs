@@ -5,15 +5,16 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use magpie_control::{Archives, Hole};
 use magpie_history::{Span, StoreFiles};
+use magpie_partitions::Partitions;
 use magpie_partitions::groups::{Extension, Groups};
 use magpie_partitions::query::unavailable;
 use magpie_partitions::replica_task::Partition;
-use magpie_partitions::{Partitions, proto};
 use magpie_raft::RawAccess;
 use magpie_state::{NodeId, PartitionId};
 use tonic::Status;
 
 use crate::history::completeness::Completeness;
+use crate::proto;
 use crate::replica::Archive;
 use crate::replica::serve::{archive_of, follow};
 
@@ -61,22 +62,19 @@ impl Archives for ReplicaArchives {
             partition: partition.0.into(),
             counts_awaited,
         };
-        let asking = self.0.asking();
+        let calls = &self.0.calls;
         Box::pin(async move {
             let status = match node {
-                Some(node) => asking.node(node, request, STATUS_WITHIN).await,
-                None => asking.leader(partition, request, STATUS_WITHIN).await,
+                Some(node) => calls.node(node, request, STATUS_WITHIN).await,
+                None => calls.leader(partition, request, STATUS_WITHIN).await,
             };
-            status
-                .is_some_and(|it| !it.lacks_payloads && it.usage.iter().all(|rule| rule.holes == 0))
+            status.is_ok_and(|it| !it.lacks_payloads && it.usage.iter().all(|rule| rule.holes == 0))
         })
     }
 }
 
-magpie_partitions::query!(HistoryStatusRequest -> HistoryStatusReply: history_status, serve_status);
-
 /// Reports the rules that the local replica has, and what it stores for them and for sinks.
-async fn serve_status(
+pub(crate) async fn serve_status(
     groups: &Groups,
     request: proto::HistoryStatusRequest,
 ) -> Result<proto::HistoryStatusReply, Status> {

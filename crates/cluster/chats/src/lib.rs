@@ -7,8 +7,11 @@
 //! sessions. A connection begins such a subscription a little later than its stored session, so it commits its own start before it delivers anything
 //! more.
 
+mod calls;
 pub mod memberships;
 pub mod notices;
 pub mod push;
 
+pub use calls::add_handlers;
+use calls::proto;
 pub use memberships::{Hurry, MembershipOutcome, TopicMemberships, WantedTexts};

@@ -17,7 +17,7 @@ mod erased_chats;
 mod marker_rounds;
 mod markers;
 mod reads;
-mod serve;
+pub(crate) mod serve;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,8 +31,7 @@ use magpie_delivery::qos0::Qos0Buffers;
 use magpie_delivery::sessions::Sessions;
 use magpie_delivery::sessions::outbox::OutboxProgress;
 use magpie_partitions::stream::Done;
-use magpie_partitions::{Error, Event, Exception, Partitions, proto};
-use magpie_rpc::Purpose;
+use magpie_partitions::{Error, Event, Exception, Partitions};
 use magpie_state::control::ControlCommand;
 use magpie_state::{
     ClientId, DirectoryRecord, Epoch, FilterHash, MembershipChange, MembershipRequest,
@@ -40,13 +39,13 @@ use magpie_state::{
     UserDigest, partition_of, partitions_of,
 };
 use magpie_task::Backoff;
+use marker_rounds::MarkerRounds;
+pub use markers::{Hurry, MarkedMembership};
+pub use reads::WantedTexts;
 use tokio::sync::{mpsc, watch};
 
 use crate::notices::ChatNotices;
-use marker_rounds::MarkerRounds;
-
-pub use markers::{Hurry, MarkedMembership};
-pub use reads::WantedTexts;
+use crate::proto;
 
 /// The timeout of one read from another node.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -68,7 +67,7 @@ pub enum MembershipOutcome {
 
 /// Topic memberships, which subscribe all sessions of a user to a Topic Filter and permit them to read it, and their markers.
 pub struct TopicMemberships {
-    partitions: Partitions,
+    pub(crate) partitions: Partitions,
     control: ControlGroup,
     health: Health,
     events: mpsc::Sender<Event>,
@@ -285,21 +284,9 @@ impl TopicMemberships {
             .propose(ControlCommand::UseTopicMemberships)
             .await?;
         self.control.wait_applied(index).await;
-        self.applied_everywhere(index).await;
+        self.control.applied_everywhere(index).await;
         self.is_enabled_everywhere.store(true, Ordering::Relaxed);
         Ok(())
-    }
-
-    /// Waits until every other node that is not down has applied an index of the control log.
-    async fn applied_everywhere(&self, index: u64) {
-        let applied = |node| async move {
-            let mut links = proto::links_client::LinksClient::new(
-                self.partitions.channels.to(node, Purpose::Waiting),
-            );
-            node == self.partitions.local.node
-                || links.applied(proto::AppliedRequest { index }).await.is_ok()
-        };
-        self.control.on_every_node(applied).await;
     }
 
     /// The current end of each partition that a new membership can match. It enters the users' partitions into those of

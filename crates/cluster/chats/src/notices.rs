@@ -3,22 +3,23 @@
 //! They are best effort. But each node numbers its calls, and reports the last number with its presence, so a node whose clients watch chats
 //! notices a loss within seconds.
 
-mod losses;
+pub(crate) mod losses;
 mod presence;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use losses::Losses;
 use magpie_codec::{Text, TopicName};
 use magpie_control::{ControlGroup, ControlPlane, Members};
-use magpie_partitions::{ActivityKind, ChatActivity, Event, Mark, Partitions, proto};
-use magpie_rpc::Purpose;
-use magpie_state::{ClientId, NodeId, Position};
+use magpie_partitions::{ActivityKind, ChatActivity, Event, Mark, Partitions, Timeout};
+use magpie_state::{ClientId, Position};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
+use tonic::Status;
 
-use losses::Losses;
+use crate::proto;
 
 /// Further markers are dropped while this many notices wait. The other kinds have lower limits, so that they displace no marker.
 const MARKERS_MAX: usize = 65_536;
@@ -95,7 +96,18 @@ impl ChatNotices {
     }
 
     /// Passes the notices of one call to this node's broker.
-    pub async fn receive(&self, call: &proto::ChatNotices) {
+    pub(crate) async fn serve_notices(
+        &self,
+        call: proto::ChatNotices,
+    ) -> Result<proto::ChatNoticesReply, Status> {
+        // A node that is starting has no connections.
+        if self.partitions.is_formed() {
+            self.receive(&call).await;
+        }
+        Ok(proto::ChatNoticesReply {})
+    }
+
+    async fn receive(&self, call: &proto::ChatNotices) {
         let (mut marks, mut activity) = (Vec::new(), Vec::new());
         for (mark, kind) in call.notices.iter().filter_map(decode) {
             activity.extend(kind.map(|kind| ChatActivity {
@@ -135,21 +147,16 @@ impl ChatNotices {
         }
     }
 
-    fn client(
-        &self,
-        node: NodeId,
-    ) -> proto::sessions_client::SessionsClient<magpie_rpc::PeerChannel> {
-        proto::sessions_client::SessionsClient::new(
-            self.partitions.channels.to(node, Purpose::Waiting),
-        )
-    }
-
     async fn send_all(self: Arc<Self>) {
         while let Some((calls, last)) = self.take_calls() {
             let to_node = async |node| {
                 for call in &calls {
                     // The receiver notices the missing number.
-                    let _ = self.client(node).notify_chats(call.clone()).await;
+                    let _ = self
+                        .partitions
+                        .calls
+                        .node(node, call.clone(), Timeout::Never)
+                        .await;
                 }
             };
             let here = async {

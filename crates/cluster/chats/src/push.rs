@@ -38,13 +38,12 @@ use magpie_partitions::replica_task::{Partition, propose, rounds, uncancelled};
 use magpie_partitions::{ClusterSettings, Config, Partitions};
 use magpie_state::partition::{OpenRound, PartitionCommand, PartitionState, PushCursor, PushStep};
 use magpie_state::{ClientId, PartitionId, Position, Publish};
-use tokio::sync::Mutex;
-use tokio::time::Instant;
-
 use pace::Pace;
 use recipients::Place;
 use round::{Round, Summary};
 use sent::SentEvents;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
 use withdrawal::Withdrawing;
 
 const GAUGES: [&Metric<Gauge, 1>; 1] = [&magpie_metrics::PUSH_LAG_SECONDS];
@@ -361,12 +360,12 @@ impl Leader<'_> {
             page.retain_permitted(&policy, self.push.access.ban_time_ms());
             let mark = self.push.control.mark();
             let previews = self.previews(rest, &page, read_at).await;
-            let events = event::compose(self.partition, mark, rest, page, &previews, bytes_max);
+            let mut events = event::compose(self.partition, mark, rest, page, &previews, bytes_max);
             // The events count as sent even if the outcome of their command stays unknown.
             if let Some(sent) = &mut self.sent {
-                events.sent.into_iter().for_each(|it| sent.add(it));
+                events.sent.drain(..).for_each(|it| sent.add(it));
             }
-            let Place { message, client } = events.next;
+            let Place { message, client } = events.next.clone();
             (rest, after) = (&rest[message..], client);
             let to = match rest.first() {
                 None => PushCursor {
@@ -383,29 +382,39 @@ impl Leader<'_> {
                     }),
                 },
             };
-            magpie_failpoint::fail_point!("push.composed", &events.payloads);
-            let (group, next) = (self.group.clone(), to.clone());
-            let count = events.payloads.len() as u64;
-            let (mut payloads, mut with_sources) = (events.payloads, Vec::new());
-            if events.sources.iter().any(Option::is_some) {
-                let payloads = std::mem::take(&mut payloads);
-                let now_ms = partitions.clock.later_ms();
-                with_sources =
-                    event::with_sources(self.partition, payloads, events.sources, now_ms);
-            }
-            uncancelled(async move {
-                commit(&group, Some(cursor), &next, payloads, with_sources).await?;
-                magpie_metrics::PUSH_EVENTS_TOTAL.increment(count);
-                magpie_metrics::PUSH_NOTIFICATIONS_TOTAL.increment(events.clients);
-                Some(())
-            })
-            .await?;
+            self.commit_events(cursor, to.clone(), events).await?;
             if rest.is_empty() {
                 self.lag.set([0]);
                 return Some(());
             }
             cursor = to;
         }
+    }
+
+    /// Commits the events together with the move of the cursor.
+    async fn commit_events(
+        &self,
+        from: PushCursor,
+        to: PushCursor,
+        events: event::Events,
+    ) -> Option<()> {
+        magpie_failpoint::fail_point!("push.composed", &events.payloads);
+        let group = self.group.clone();
+        let count = events.payloads.len() as u64;
+        let mut payloads = events.payloads;
+        let mut with_sources = Vec::new();
+        if events.sources.iter().any(Option::is_some) {
+            let payloads = std::mem::take(&mut payloads);
+            let now_ms = self.push.partitions.clock.later_ms();
+            with_sources = event::with_sources(self.partition, payloads, events.sources, now_ms);
+        }
+        uncancelled(async move {
+            commit(&group, Some(from), &to, payloads, with_sources).await?;
+            magpie_metrics::PUSH_EVENTS_TOTAL.increment(count);
+            magpie_metrics::PUSH_NOTIFICATIONS_TOTAL.increment(events.clients);
+            Some(())
+        })
+        .await
     }
 
     /// Whether an erasure after `read_at` may have changed one of these summaries.

@@ -103,12 +103,18 @@ pub struct Features {
     pub sinks: Sinks,
     /// The filters of this node's subscribers, and the tails that bring their messages.
     pub subscriptions: Subscriptions,
-    pub(crate) partitions: Partitions,
-    pub(crate) control: ControlGroup,
+    /// Public only for the tests of whole nodes.
+    #[doc(hidden)]
+    pub partitions: Partitions,
+    /// Public only for the tests of whole nodes.
+    #[doc(hidden)]
+    pub control: ControlGroup,
     pub(crate) control_plane: ControlPlane,
     pub(crate) identity: Arc<Identity>,
     pub(crate) tls: Option<Arc<NodeTls>>,
-    pub(crate) feeds: Feeds,
+    /// Public only for the tests of whole nodes.
+    #[doc(hidden)]
+    pub feeds: Feeds,
     pub(crate) is_formed: watch::Sender<bool>,
     pub(crate) fatal: FatalSwitch,
     pub(crate) is_saving_files: watch::Sender<bool>,

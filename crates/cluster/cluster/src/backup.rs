@@ -15,14 +15,18 @@ mod history;
 mod part;
 pub(crate) mod source;
 mod source_client;
+pub(crate) mod source_server;
 mod spool;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+pub use base::BackupBase;
 use bytes::Bytes;
+use collect::{Attempt, Collected};
 use futures::future::BoxFuture;
+use history::Export;
 use magpie_backup::{Header, Progress};
 use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_delivery::qos0::Qos0Buffers;
@@ -30,20 +34,15 @@ use magpie_delivery::sessions::Sessions;
 use magpie_delivery::sessions::outbox::OutboxPause;
 use magpie_partitions::Partitions;
 use magpie_state::NodeId;
-use magpie_state::control::Slowness;
-use magpie_state::control::{ControlCommand, ControlState};
+use magpie_state::control::{ControlCommand, ControlState, Slowness};
 use magpie_task::Backoff;
+pub use part::{HistoryPart, WantedPart};
+use source_client::Sources;
+use spool::Spool;
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use crate::Error;
 use crate::erasure::Eraser;
-use collect::{Attempt, Collected};
-use history::Export;
-use source_client::Sources;
-use spool::Spool;
-
-pub use base::BackupBase;
-pub use part::{HistoryPart, WantedPart};
 
 /// A recorded backup that is this far ahead was dated by a wrong clock.
 const FUTURE_FROM_MS: u64 = 60_000;

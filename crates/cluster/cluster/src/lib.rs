@@ -8,26 +8,23 @@
 //! |---|---|
 //! | `start` | builds the parts, runs them, and stops them |
 //! | `files` | saves open files that another program has deleted |
-//! | `services` | the gRPC servers for other nodes |
+//! | `calls`, `appends` | the handlers of other nodes' calls, and the leader's end of their streams |
 //! | `api` | the [`Cluster`] handle, which no module below names |
 //! | `backup`, `operator` | backups; operators' queries |
 //! | `erasure`, `scheduled` | the removal of erased messages from logs, stores and files; scheduled messages |
 //! | `settings` | the stored cluster-wide settings |
 //! | `permission`, `wills` | whether a scheduled message or a will is still allowed when it is due |
 
-/// For the nodes that tests of whole nodes share.
-#[cfg(test)]
-extern crate self as magpie_cluster;
-
 mod api;
+mod appends;
 mod backup;
+mod calls;
 mod erasure;
 mod files;
 mod membership_files;
 mod operator;
 mod permission;
 mod scheduled;
-mod services;
 mod settings;
 mod start;
 mod wills;
@@ -35,6 +32,7 @@ mod withdrawal;
 
 pub use api::{Cluster, Features};
 pub use backup::{Backup, BackupBase, BackupError, BackupStatus, Backups, HistoryPart, WantedPart};
+use calls::proto;
 pub use erasure::Eraser;
 pub use erasure::copies::Copies;
 pub use erasure::pages::{RecordCursor, RecordPage};
@@ -43,7 +41,7 @@ pub use magpie_archive::{
     AwaitedPartition, BlockingMessage, ErasureFilter, HISTORY_AWAITED, HISTORY_LIMIT_MAX,
     HISTORY_SELECTIONS_MAX, History, HistoryOutline, HistoryPage, HistoryRange, HistorySelection,
     HistoryUsage, HistoryWindow, MessageKinds, NewSink, SinkError, SinkStatus, SinkUpdate, Sinks,
-    archived_of, entry_of, expiry_of,
+    archived_of, entry_of, expiry_of, proto as history_proto,
 };
 pub use magpie_chats::{Hurry, MembershipOutcome, TopicMemberships, WantedTexts};
 pub use magpie_control::{
@@ -76,11 +74,3 @@ pub use scheduled::Scheduler;
 pub use scheduled::list::{ScheduledAt, ScheduledPage, ScheduledQuery};
 pub use settings::{SettingsStore, SettingsView};
 pub use start::prepare_data_dir;
-
-#[cfg(test)]
-#[expect(clippy::unwrap_used, reason = "tests")]
-#[path = "../tests/nodes/node/mod.rs"]
-mod node;
-
-#[cfg(test)]
-mod tests;

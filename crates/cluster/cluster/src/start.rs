@@ -1,6 +1,6 @@
 //! Starts and stops a node's cluster subsystems. This module only wires them together; it holds no protocol rules.
 //!
-//! Storage, the gRPC services and the control plane start first. Streams, tails and features follow once the cluster has formed, because they
+//! Storage, the server for other nodes and the control plane start first. Streams, tails and features follow once the cluster has formed, because they
 //! need the number of partitions, and has reached the floor of the data format.
 
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use magpie_archive::sinks::Sinks;
 use magpie_chats::memberships::TopicMemberships;
 use magpie_chats::push;
 use magpie_control::identity_file::{IdentityFile, check_log, check_required_cluster};
-use magpie_control::{ControlParts, ControlPlane, Timekeeper};
+use magpie_control::{ControlParts, ControlPlane, FeedOf, Timekeeper};
 use magpie_delivery::direct::forwarder::Forwarder;
 use magpie_delivery::qos0::Qos0Buffers;
 use magpie_delivery::queued::Queued;
@@ -23,19 +23,18 @@ use magpie_delivery::share::Shares;
 use magpie_delivery::subscriptions::Subscriptions;
 use magpie_delivery::tail::Feeds;
 use magpie_dial::TcpListener;
+use magpie_partitions::groups::Groups;
 use magpie_partitions::interface::group_ids::CONTROL;
 use magpie_partitions::interface::status::fatal_switch::FatalSwitch;
-use magpie_partitions::{Partitions, clock, proto};
+use magpie_partitions::{Clock, Partitions, clock};
 use magpie_raft::Stores;
-use magpie_rpc::{Channels, Directory, Guard, Identity, MESSAGE_BYTES_MAX, NodeTls, Secret};
+use magpie_rpc::{Channels, Directory, Guard, Handlers, Identity, NodeTls, Secret};
 use magpie_state::control::Settings;
-use magpie_state::{NodeIncarnation, PartitionId, Version};
+use magpie_state::{NodeIncarnation, Version};
 use magpie_storage::{DataDir, Log, PayloadDir, RealDisk, SledStore};
 use magpie_task::OpaqueArc;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
-use tonic::service::Routes as Services;
-use tonic::service::interceptor::InterceptedService;
 
 use crate::api::{Cluster, Features};
 use crate::backup::Backups;
@@ -45,14 +44,9 @@ use crate::membership_files::MembershipFiles;
 use crate::operator::fan_out::NodeQueries;
 use crate::operator::inspect::Inspector;
 use crate::scheduled::Scheduler;
-use crate::services::backups::BackupService;
-use crate::services::links::LinkService;
-use crate::services::operators::serve_operators;
-use crate::services::partitions::PartitionService;
-use crate::services::sessions::SessionService;
 use crate::settings::SettingsStore;
 use crate::wills::Wills;
-use crate::{Config, Event, Events, Fatal, StartError};
+use crate::{Config, Event, Events, Fatal, StartError, calls};
 
 impl Cluster {
     /// Opens the data directory, starts the local Raft groups, listens for other nodes, and returns. Forming or joining a cluster continues
@@ -105,14 +99,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         })?;
 
     let clock = Timekeeper::new_clock();
-    let load_tls = |files| NodeTls::load(files, clock.clone());
-    let tls = match config.tls.clone().map(load_tls).transpose() {
-        Ok(tls) => tls,
-        Err(error) => return Err(StartError::Config(error.to_string())),
-    };
-    if let Some(tls) = &tls {
-        tls.tell_validity();
-    }
+    let tls = load_tls(&config, &clock)?;
     let directory = Directory::default();
     let channels = Channels::with_tls(Arc::clone(&disk.identity), directory, tls.clone());
     let guard = Guard::new(Arc::clone(&disk.identity));
@@ -130,18 +117,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         sender
     };
     let events = new_queue(EVENTS);
-    let feed_of = {
-        let (feeds, groups) = (feeds.clone(), partitions.groups.clone());
-        Arc::new(move |partition: PartitionId| {
-            let feed = feeds.restart(partition, &groups);
-            let hold = feed.hold();
-            (
-                feed as Arc<dyn magpie_raft::Observer<magpie_state::partition::PartitionState>>,
-                hold,
-            )
-        })
-    };
-    let (plane, services) = Box::pin(ControlPlane::start(ControlParts {
+    let (plane, handlers) = Box::pin(ControlPlane::start(ControlParts {
         partitions: partitions.clone(),
         identity_file: disk.identity_file.clone(),
         identity: Arc::clone(&disk.identity),
@@ -149,7 +125,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         tls: tls.clone(),
         log: disk.log.clone(),
         stores: disk.stores.clone(),
-        feed_of,
+        feed_of: feed_of(feeds.clone(), partitions.groups.clone()),
         archives: Box::new(ReplicaArchives(partitions.clone())),
         events: events.clone(),
         fatal: fatal.clone(),
@@ -159,6 +135,59 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         StartError::Disk(why) if disk.stores.rows.has_found_no_room() => StartError::Full(why),
         error => error,
     })?;
+    let parts = Parts {
+        partitions,
+        plane,
+        feeds,
+        tls,
+        fatal,
+        events,
+        chat_events: new_queue(EVENTS),
+    };
+    let cluster = Cluster(OpaqueArc::new(features(parts, &disk)));
+    let link_queues = (0..LINK_QUEUES).map(|_| new_queue(LINK_FRAMES)).collect();
+    let handlers = calls::serve(handlers, &cluster, link_queues);
+    magpie_task::spawn(run(cluster.clone(), disk, listener, handlers));
+    Ok((cluster, queues))
+}
+
+fn load_tls(config: &Config, clock: &Clock) -> Result<Option<Arc<NodeTls>>, StartError> {
+    let Some(files) = config.tls.clone() else {
+        return Ok(None);
+    };
+    let tls = NodeTls::load(files, clock.clone());
+    let tls = tls.map_err(|error| StartError::Config(error.to_string()))?;
+    tls.tell_validity();
+    Ok(Some(tls))
+}
+
+fn feed_of(feeds: Feeds, groups: Groups) -> FeedOf {
+    Arc::new(move |partition| {
+        let feed = feeds.restart(partition, &groups);
+        let hold = feed.hold();
+        (feed, hold)
+    })
+}
+
+/// The running parts on which the features are built.
+struct Parts {
+    partitions: Partitions,
+    plane: ControlPlane,
+    feeds: Feeds,
+    tls: Option<Arc<NodeTls>>,
+    fatal: FatalSwitch,
+    events: mpsc::Sender<Event>,
+    chat_events: mpsc::Sender<Event>,
+}
+
+/// Creates the handles of all features.
+fn features(parts: Parts, disk: &OnDisk) -> Features {
+    let Parts {
+        partitions,
+        plane,
+        feeds,
+        ..
+    } = parts;
     let retained = Retained::new(&partitions, &plane);
     let qos0 = Qos0Buffers::new(&partitions, &plane, &retained);
     let settle_qos0 = settle_all_of(qos0.clone());
@@ -167,13 +196,13 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
     let direct = Forwarder::new(&partitions, &plane, Arc::new(move |it| skips.count(it)));
     let queued = Queued::new(&partitions, &plane);
     let history = History::new(&partitions, &plane, settle_qos0);
-    let sessions = Sessions::new(&partitions, &plane, direct.clone(), events);
+    let sessions = Sessions::new(&partitions, &plane, direct.clone(), parts.events);
     let memberships = Arc::new(TopicMemberships::new(
         &partitions,
         &plane,
         &sessions,
         qos0.clone(),
-        new_queue(EVENTS),
+        parts.chat_events,
     ));
     let erasures = Eraser::new(
         &partitions,
@@ -183,7 +212,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         qos0.clone(),
         Arc::clone(&memberships),
     );
-    let cluster = Cluster(OpaqueArc::new(Features {
+    Features {
         access: plane.access.clone(),
         budget: plane.budget.clone(),
         backups: Backups::new(
@@ -193,7 +222,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
             erasures.clone(),
             qos0.clone(),
         ),
-        clock,
+        clock: partitions.clock.clone(),
         direct,
         disk: plane.disk.clone(),
         erasures,
@@ -226,17 +255,13 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         control: plane.control.clone(),
         control_plane: plane,
         identity: Arc::clone(&disk.identity),
-        tls,
+        tls: parts.tls,
         feeds,
         is_formed: watch::Sender::new(false),
-        fatal,
+        fatal: parts.fatal,
         is_saving_files: watch::Sender::new(false),
         stopped: CancellationToken::new(),
-    }));
-    let link_queues = (0..LINK_QUEUES).map(|_| new_queue(LINK_FRAMES)).collect();
-    let services = add_services(services, &cluster, &guard, link_queues);
-    magpie_task::spawn(run(cluster.clone(), disk, listener, services));
-    Ok((cluster, queues))
+    }
 }
 
 fn settle_all_of(qos0: Qos0Buffers) -> magpie_archive::SettleQos0 {
@@ -330,55 +355,6 @@ async fn open_disk(config: &Arc<Config>) -> Result<OnDisk, StartError> {
         .map_err(|error| StartError::Disk(format!("opening the data directory failed: {error}")))?
 }
 
-/// Adds the services of `/proto/cluster.proto`.
-fn add_services(
-    services: Services,
-    cluster: &Cluster,
-    guard: &Guard,
-    link_queues: Arc<[mpsc::Sender<Event>]>,
-) -> Services {
-    let Partitions {
-        local,
-        groups,
-        stop,
-        ..
-    } = &cluster.partitions;
-    let partitions = PartitionService {
-        config: Arc::clone(&cluster.partitions.config),
-        groups: groups.clone(),
-        feeds: cluster.feeds.clone(),
-        sinks: cluster.sinks.clone(),
-        control: cluster.control.clone(),
-        members: cluster.members.clone(),
-        stop: stop.clone(),
-    };
-    let links = LinkService {
-        node: local.node,
-        control: cluster.control.clone(),
-        queues: link_queues,
-        forwarder: cluster.direct.clone(),
-        retained: cluster.retained.clone(),
-        sources: Arc::default(),
-        stop: stop.clone(),
-    };
-    let sessions = SessionService {
-        cluster: cluster.clone(),
-    };
-    let partitions = proto::partitions_server::PartitionsServer::new(partitions)
-        .max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let links =
-        proto::links_server::LinksServer::new(links).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let sessions = proto::sessions_server::SessionsServer::new(sessions);
-    let backups = proto::backups_server::BackupsServer::new(BackupService(cluster.backups.clone()));
-    let operators = serve_operators(cluster.queries.clone());
-    services
-        .add_service(InterceptedService::new(partitions, guard.members()))
-        .add_service(InterceptedService::new(links, guard.members()))
-        .add_service(InterceptedService::new(sessions, guard.members()))
-        .add_service(InterceptedService::new(backups, guard.members()))
-        .add_service(InterceptedService::new(operators, guard.members()))
-}
-
 /// Starts the data path and the tasks of all features.
 fn form(cluster: &Features, settings: &Settings) {
     let Features {
@@ -427,13 +403,13 @@ fn form(cluster: &Features, settings: &Settings) {
 }
 
 /// Serves other nodes, starts the data path once the cluster has formed, follows the control state, and shuts down in order.
-async fn run(cluster: Cluster, disk: OnDisk, listener: TcpListener, services: Services) {
+async fn run(cluster: Cluster, disk: OnDisk, listener: TcpListener, handlers: Arc<Handlers>) {
     let Partitions { groups, stop, .. } = &cluster.partitions;
     let served = magpie_task::spawn(magpie_rpc::serve(
         listener,
         cluster.tls.clone(),
-        services,
-        stop.clone().cancelled_owned(),
+        handlers,
+        stop.clone(),
     ));
     let files = OpenFiles {
         dir: Arc::clone(&disk.dir),

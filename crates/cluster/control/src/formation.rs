@@ -27,13 +27,13 @@ use magpie_state::control::{Member, Settings};
 use magpie_state::{ClusterId, NodeId, Version};
 use magpie_task::{Backoff, OpaqueArc};
 
+use crate::calls::{cluster_of, to_json};
 use crate::follow::Follower;
 use crate::identity_file::{Founding, draw};
 use crate::members::Members;
 use crate::members::hello::{HELLO_WITHIN, NoReply, NodeInfo};
 use crate::placement::voter_count;
-use crate::proto::formation_client::FormationClient;
-use crate::proto::{self, cluster_of, to_json};
+use crate::proto;
 use crate::this_node::ThisNode;
 use crate::throttled_log::ThrottledLog;
 
@@ -272,14 +272,8 @@ impl Formation {
         let request = proto::JoinRequest {
             member: to_json(&self.node.member()).into(),
         };
-        let mut client = FormationClient::new(channel.clone());
-        let reply = match tokio::time::timeout(JOIN_WITHIN, client.join(request)).await {
-            Ok(Ok(reply)) => reply.into_inner(),
-            Ok(Err(status)) => {
-                return Err(format!("cannot join through {seed}: {}", status.message()));
-            }
-            Err(_) => return Err(format!("cannot join through {seed}: no answer")),
-        };
+        let reply = magpie_rpc::call(channel.clone(), request, Some(JOIN_WITHIN)).await;
+        let reply = reply.map_err(|cause| format!("cannot join through {seed}: {cause}"))?;
         if !reply.refused.is_empty() {
             return Err(format!("cannot join: {}", reply.refused));
         }
@@ -386,9 +380,8 @@ impl Formation {
                 return;
             }
             let calls = open.iter().map(async |(node, channel)| {
-                let mut client = FormationClient::new(channel.clone());
-                let call = tokio::time::timeout(HELLO_WITHIN, client.found(request.clone()));
-                (*node, call.await.is_ok_and(|reply| reply.is_ok()))
+                let call = magpie_rpc::call(channel.clone(), request.clone(), Some(HELLO_WITHIN));
+                (*node, call.await.is_ok())
             });
             for (node, has_it) in futures::future::join_all(calls).await {
                 if has_it {

@@ -1,12 +1,13 @@
-//! The gRPC service for nodes that form a cluster, join it or announce themselves. Its guard checks only the cluster secret.
+//! The handlers for nodes that form a cluster, join it or announce themselves. Their guard checks only the cluster secret.
 
 use magpie_partitions::Readiness;
 use magpie_rpc::{Peer, Purpose};
 use magpie_state::control::{ControlAnswer, ControlCommand, Member, MemberState};
 use magpie_state::{Incarnation, NodeId, Version};
 use magpie_task::OpaqueArc;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
+use crate::calls::{from_json, to_json};
 use crate::formation::Formation;
 use crate::formation::announce::Announcer;
 use crate::formation::foreign_seeds::SeedCheck;
@@ -18,8 +19,7 @@ use crate::members::Members;
 use crate::members::hello::hello;
 use crate::members::relay::Relays;
 use crate::placement::removal::Removal;
-use crate::proto::formation_server::Formation as Calls;
-use crate::proto::{self, from_json, to_json};
+use crate::proto;
 use crate::this_node::ThisNode;
 
 /// Serves nodes that may not be members yet.
@@ -179,14 +179,11 @@ impl FormationService {
                 .cloned()
         })
     }
-}
 
-#[tonic::async_trait]
-impl Calls for FormationService {
-    async fn hello(
+    pub(crate) async fn hello(
         &self,
         request: Request<proto::HelloRequest>,
-    ) -> Result<Response<proto::HelloReply>, Status> {
+    ) -> Result<proto::HelloReply, Status> {
         let cluster = self.node.file.cluster();
         let peer = Peer::of(&request)?;
         self.seed_check.handle_caller(&peer);
@@ -196,7 +193,7 @@ impl Calls for FormationService {
                 .meet(&self.caller_member(&request, &request.get_ref().member)?);
         }
         let founding = self.node.file.founding();
-        Ok(Response::new(proto::HelloReply {
+        Ok(proto::HelloReply {
             member: to_json(&self.node.member()).into(),
             seeds: self.node.seeds(),
             cluster: cluster
@@ -220,14 +217,13 @@ impl Calls for FormationService {
                 && self
                     .control
                     .state(|state| !state.members().contains_key(&peer.node)),
-        }))
+        })
     }
 
-    async fn found(
+    pub(crate) async fn found(
         &self,
-        request: Request<proto::FoundRequest>,
-    ) -> Result<Response<proto::FoundReply>, Status> {
-        let request = request.into_inner();
+        request: proto::FoundRequest,
+    ) -> Result<proto::FoundReply, Status> {
         let founding = Founding::from_bytes(&request.founding)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         if request.seeds != self.node.seeds() {
@@ -237,13 +233,13 @@ impl Calls for FormationService {
             .take_on_founding(founding)
             .await
             .map_err(Status::failed_precondition)?;
-        Ok(Response::new(proto::FoundReply {}))
+        Ok(proto::FoundReply {})
     }
 
-    async fn join(
+    pub(crate) async fn join(
         &self,
         request: Request<proto::JoinRequest>,
-    ) -> Result<Response<proto::JoinReply>, Status> {
+    ) -> Result<proto::JoinReply, Status> {
         let member: Member = from_json(&request.get_ref().member)?;
         let Peer { node, newest, .. } = Peer::of(&request)?;
         if node != member.id {
@@ -261,7 +257,7 @@ impl Calls for FormationService {
                 refused,
                 ..Default::default()
             };
-            Ok(Response::new(reply))
+            Ok(reply)
         };
         let (version, raise) = self.control.state(|state| (state.version(), state.raise()));
         // A new member that cannot read the target format would block the upgrade forever.
@@ -297,7 +293,7 @@ impl Calls for FormationService {
                 );
                 self.control.wait_applied(index).await;
                 let addresses = self.members.addresses().into_iter();
-                Ok(Response::new(proto::JoinReply {
+                Ok(proto::JoinReply {
                     cluster: cluster.to_string(),
                     refused: String::new(),
                     version: self.control.state(|state| state.version()).0,
@@ -307,7 +303,7 @@ impl Calls for FormationService {
                             address,
                         })
                         .collect(),
-                }))
+                })
             }
             Ok((_, ControlAnswer::Refused(why))) => refused(why),
             Ok((_, ControlAnswer::Left)) => refused(String::from(
@@ -318,29 +314,34 @@ impl Calls for FormationService {
         }
     }
 
-    async fn announce(
+    pub(crate) async fn announce(
         &self,
         request: Request<proto::AnnounceRequest>,
-    ) -> Result<Response<proto::ProposeReply>, Status> {
+    ) -> Result<proto::ProposeReply, Status> {
         let (member, previous) = self.announced_by(request)?;
         if let Some(refusal) = self.refuse_clone(&member).await? {
-            return Ok(Response::new(reply_of(0, &refusal)));
+            return Ok(reply_of(0, &refusal));
         }
         self.dial_back(&member, previous).await?;
         let command = ControlCommand::Announce { member, previous };
         match self.control.propose(command).await {
-            Ok((index, answer)) => Ok(Response::new(reply_of(index, &answer))),
+            Ok((index, answer)) => Ok(reply_of(index, &answer)),
             Err(error) => Err(Status::unavailable(error.to_string())),
         }
     }
 
-    async fn judge(
+    pub(crate) async fn judge(
         &self,
-        request: Request<proto::AnnounceRequest>,
-    ) -> Result<Response<proto::ProposeReply>, Status> {
+        request: Request<proto::JudgeRequest>,
+    ) -> Result<proto::ProposeReply, Status> {
+        let request = request.map(|it| proto::AnnounceRequest {
+            member: it.member,
+            previous_counter: it.previous_counter,
+            previous_nonce: it.previous_nonce,
+        });
         let (member, previous) = self.announced_by(request)?;
         if let Some(refusal) = self.refuse_clone(&member).await? {
-            return Ok(Response::new(reply_of(0, &refusal)));
+            return Ok(reply_of(0, &refusal));
         }
         let id = member.node_incarnation();
         let answer = self.control.state(|state| match state.cluster() {
@@ -348,6 +349,6 @@ impl Calls for FormationService {
             // This node has no control state yet, and so no objection.
             None => ControlAnswer::Done,
         });
-        Ok(Response::new(reply_of(0, &answer)))
+        Ok(reply_of(0, &answer))
     }
 }

@@ -22,7 +22,7 @@ use magpie_task::OpaqueArc;
 use tokio::sync::watch;
 
 use self::filter_changes::FilterChanges;
-use crate::proto::{ControlIndexReply, ControlIndexRequest};
+use crate::proto::ControlIndexRequest;
 use crate::this_node::ThisNode;
 
 /// Reads and changes the replicated control state. Cheap to clone.
@@ -31,7 +31,7 @@ pub struct ControlGroup {
     pub(crate) node: OpaqueArc<ThisNode>,
     view: OpaqueArc<View>,
     /// The streams on which this node asks the leader for read indexes.
-    pub(crate) reads: OpaqueArc<CallStreams<ControlIndexRequest, ControlIndexReply>>,
+    pub(crate) reads: OpaqueArc<CallStreams<ControlIndexRequest>>,
 }
 
 /// The incarnation and state of each member.

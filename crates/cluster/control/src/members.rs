@@ -28,7 +28,7 @@ pub(crate) mod zones;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use magpie_partitions::interface::group_ids::group_of;
+use magpie_partitions::group_of;
 use magpie_raft::{GroupId, Metrics, Reach};
 use magpie_rpc::CallStreams;
 use magpie_state::control::{Member, Slowness};
@@ -40,7 +40,7 @@ use self::holdings::OwnHoldings;
 use self::peers::Peers;
 use self::probes::Measured;
 use crate::group::ControlGroup;
-use crate::proto::{PingReply, PingRequest};
+use crate::proto::PingRequest;
 use crate::this_node::ThisNode;
 
 /// This node's knowledge of the other members. Unlike the control state, it needs no quorum to change. Cheap to clone.
@@ -49,7 +49,7 @@ pub struct Members {
     pub(crate) node: OpaqueArc<ThisNode>,
     pub(crate) control: ControlGroup,
     pub(crate) peers: Peers,
-    pub(crate) pings: OpaqueArc<CallStreams<PingRequest, PingReply>>,
+    pub(crate) pings: OpaqueArc<CallStreams<PingRequest>>,
     pub(crate) measured: Arc<Measured>,
     pub(crate) holdings: Arc<OwnHoldings>,
 }
@@ -139,6 +139,19 @@ impl Members {
     pub(crate) fn set_loses_large_packets(&self, node: NodeId, is_so: bool) {
         self.peers
             .with_contacts(|it| it.set_loses_large_packets(node, is_so));
+    }
+
+    /// The nodes that should have a replica of a partition, in the order in which to ask them: the
+    /// leader first, and slow members last.
+    pub fn replicas_of(&self, partition: PartitionId) -> Vec<NodeId> {
+        let leader = self.node.leaders.leader(group_of(partition));
+        let placed = self
+            .control
+            .state(|state| state.placement().get(&partition).cloned());
+        let mut others = placed.unwrap_or_default();
+        others.retain(|node| Some(*node) != leader);
+        self.put_slow_last(&mut others);
+        leader.into_iter().chain(others).collect()
     }
 
     /// Moves a slow member to the end of a list of sources, and keeps the order of the others.

@@ -25,7 +25,6 @@ use crate::members::trials::PADDING;
 use crate::members::{Members, history_copies, holdings};
 use crate::placement::consistency_check::ConsistencyChecker;
 use crate::proto;
-use crate::proto::membership_client::MembershipClient;
 use crate::this_node::ThisNode;
 
 /// The longest ping interval while the node is not ready.
@@ -97,13 +96,12 @@ impl Pinger {
     /// Sends one ping. The reply counts as evidence only for the time at which the ping was sent.
     async fn ping(self, node: NodeId) {
         let asked = Instant::now();
-        let client = || MembershipClient::new(self.node.channels.to(node, Purpose::Control));
+        let channel = || self.node.channels.to(node, Purpose::Control);
         let request = proto::PingRequest {
             hears_callee: self.members.hears(node),
             ..Default::default()
         };
-        let open = |all| async { client().stream_ping(all).await };
-        let call = self.members.pings.call(node, request, open);
+        let call = self.members.pings.call(node, request, channel);
         let mut call = pin!(timeout(self.node.config.quorum_lost_after, call));
         let outcome = match timeout(self.relays.ping_late_after(), &mut call).await {
             Ok(outcome) => outcome,
@@ -121,17 +119,17 @@ impl Pinger {
         };
         let answer = match outcome {
             Ok(Ok(reply)) => Some(self.learn(node, asked, &reply)),
-            Ok(Err(status)) if status.code() == Code::PermissionDenied => {
+            Ok(Err(error)) if error.code() == Some(Code::PermissionDenied) => {
                 // The peer considers this incarnation ended. A new announcement lets the control group decide.
                 self.announcer.incarnation_rejected.notify_one();
                 self.record_reply(node, Duration::ZERO);
                 None
             }
-            Ok(Err(status)) if status.code() == Code::Unauthenticated => {
+            Ok(Err(error)) if error.code() == Some(Code::Unauthenticated) => {
                 self.members.peers.refused_by(node);
                 None
             }
-            Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
+            Ok(Err(error)) if error.code() == Some(Code::FailedPrecondition) => {
                 // During formation, this may be the right node, which has not learned of the cluster yet.
                 if self.control.state(|state| state.cluster().is_some()) {
                     self.node.channels.mistaken(node);

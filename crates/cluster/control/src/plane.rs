@@ -5,13 +5,11 @@ use std::sync::Arc;
 use magpie_partitions::interface::status::fatal_switch::FatalSwitch;
 use magpie_partitions::{Event, Partitions, StartError};
 use magpie_raft::{Registry, Stores};
-use magpie_rpc::{Guard, Identity, MESSAGE_BYTES_MAX, NodeTls};
+use magpie_rpc::{Guard, Handlers, Identity, NodeTls};
 use magpie_storage::Log;
 use magpie_task::{OpaqueArc, spawn};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tonic::service::Routes;
-use tonic::service::interceptor::InterceptedService;
 
 use crate::access::Access;
 use crate::archives::Archives;
@@ -39,8 +37,6 @@ use crate::placement::failover::Failover;
 use crate::placement::partition_leader::PartitionLeader;
 use crate::placement::removal::Removal;
 use crate::placement::replicas::{FeedOf, Replicas};
-use crate::proto::formation_server::FormationServer;
-use crate::proto::membership_server::MembershipServer;
 use crate::slowness::Watchdog;
 use crate::this_node::ThisNode;
 use crate::time::Timekeeper;
@@ -99,12 +95,12 @@ pub struct ControlPlane {
 }
 
 impl ControlPlane {
-    /// Starts the groups that are on disk, and returns the parts with the gRPC services of Raft and the control plane. Forming or joining a
+    /// Starts the groups that are on disk, and returns the parts with the handlers of Raft and the control plane. Forming or joining a
     /// cluster, announcing this incarnation, and all periodic tasks continue in the background until the node stops.
     ///
     /// # Errors
     /// A group on disk cannot be opened.
-    pub async fn start(parts: ControlParts) -> Result<(Self, Routes), StartError> {
+    pub async fn start(parts: ControlParts) -> Result<(Self, Handlers), StartError> {
         let partitions = parts.partitions;
         let registry = Registry::clone(&partitions.registry);
         let node = OpaqueArc::new(ThisNode {
@@ -112,6 +108,7 @@ impl ControlPlane {
             file: parts.identity_file,
             identity: parts.identity,
             channels: partitions.channels.clone(),
+            calls: partitions.calls.clone(),
             guard: parts.guard,
             groups: partitions.groups.clone(),
             archives: parts.archives,
@@ -171,8 +168,8 @@ impl ControlPlane {
         this.spawn_membership_tasks();
         this.spawn_placement_tasks();
         this.spawn_health_tasks();
-        let services = this.services();
-        Ok((this, services))
+        let handlers = this.handlers();
+        Ok((this, handlers))
     }
 
     /// The groups on disk load their state now, but take part in Raft only once the announcer allows it.
@@ -267,8 +264,8 @@ impl ControlPlane {
         }
     }
 
-    fn services(&self) -> Routes {
-        let for_strangers = FormationServer::new(FormationService {
+    fn handlers(&self) -> Handlers {
+        let for_strangers = FormationService {
             node: self.node.clone(),
             control: self.control.clone(),
             members: self.members.clone(),
@@ -278,20 +275,16 @@ impl ControlPlane {
             seed_check: self.health.seed_check.clone(),
             removal: self.removal.clone(),
             health: self.health.clone(),
-        });
-        let for_members = MembershipServer::new(MembershipService {
+        };
+        let for_members = MembershipService {
             node: self.node.clone(),
             control: self.control.clone(),
             members: self.members.clone(),
             relays: self.relays.clone(),
             pinger: self.pinger(),
-        })
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let guard = &self.node.guard;
-        Routes::new(self.registry.service(guard))
-            .add_service(self.registry.lineage_service(guard))
-            .add_service(InterceptedService::new(for_members, guard.members()))
-            .add_service(InterceptedService::new(for_strangers, guard.strangers()))
+        };
+        let mut handlers = self.registry.serve(&self.node.guard);
+        crate::calls::add_handlers(&mut handlers, for_strangers, for_members);
+        handlers
     }
 }

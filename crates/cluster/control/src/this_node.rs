@@ -7,7 +7,7 @@ use magpie_partitions::groups::Groups;
 use magpie_partitions::interface::group_ids::CONTROL;
 use magpie_partitions::interface::status::fatal_switch::FatalSwitch;
 use magpie_partitions::leaders::Leaders;
-use magpie_partitions::{Config, Fatal};
+use magpie_partitions::{Calls, Config, Fatal};
 use magpie_raft::GroupId;
 use magpie_rpc::{Channels, Guard, Identity};
 use magpie_state::control::{Member, MemberState};
@@ -24,6 +24,7 @@ pub(crate) struct ThisNode {
     pub(crate) file: IdentityFile,
     pub(crate) identity: Arc<Identity>,
     pub(crate) channels: Channels,
+    pub(crate) calls: Calls,
     pub(crate) guard: Guard,
     pub(crate) groups: Groups,
     pub(crate) archives: Box<dyn Archives>,

@@ -1,19 +1,15 @@
 //! Rate-limited logging for conditions that persist, such as waiting for seeds.
 
-use std::time::Duration;
-
+use magpie_task::Throttle;
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 const LOG: &str = "magpie_cluster::control::throttled_log";
 
-/// The same text is logged again only after this long.
-const AGAIN_AFTER: Duration = Duration::from_secs(30);
-
-/// Suppresses repeats of the last message.
+/// Logs each text at most once per interval, and remembers the last one for status reports.
 #[derive(Default)]
 pub(crate) struct ThrottledLog {
-    last: Mutex<Option<(String, Instant)>>,
+    throttle: Throttle<String>,
+    last: Mutex<Option<String>>,
 }
 
 impl ThrottledLog {
@@ -32,19 +28,12 @@ impl ThrottledLog {
     }
 
     fn is_due(&self, text: &str) -> bool {
-        let mut last = self.last.lock();
-        let said = last
-            .as_ref()
-            .is_some_and(|(said, at)| said == text && at.elapsed() < AGAIN_AFTER);
-        if !said {
-            *last = Some((text.to_owned(), Instant::now()));
-        }
-        !said
+        *self.last.lock() = Some(text.to_owned());
+        self.throttle.admits_about(text.to_owned())
     }
 
-    /// The last message logged.
+    /// The last text.
     pub(crate) fn last(&self) -> Option<String> {
-        let last = self.last.lock();
-        last.as_ref().map(|(text, _)| text.clone())
+        self.last.lock().clone()
     }
 }

@@ -5,5 +5,4 @@
 
 pub mod forwarder;
 pub mod link;
-pub(crate) mod rounds;
 pub(crate) mod routes;

@@ -29,6 +29,7 @@
 //! A tail whose replica has installed a snapshot reads the gap from the leader. If those messages have left the log, persistent sessions read the kept
 //! rows, and other subscribers are disconnected.
 
+mod calls;
 pub mod direct;
 pub mod qos0;
 pub mod queued;
@@ -38,6 +39,8 @@ pub mod share;
 pub mod subscriptions;
 pub mod tail;
 
+pub use calls::Served;
+use calls::proto;
 pub use direct::forwarder::Forwarder;
 pub use qos0::{Qos0Buffers, Qos0Copies};
 pub use queued::Queued;

@@ -153,13 +153,7 @@ impl Queued {
         Box::pin(async move {
             let group = self.partitions.groups.partition(partition)?;
             let index = self.partitions.groups.index(partition)?;
-            let query = UndeliveredQuery {
-                asking: self.partitions.asking(),
-                partitions: self.partitions.count(),
-                awaits_reports: false,
-                known: None,
-                ignored: &[],
-            };
+            let query = UndeliveredQuery::new(&self.partitions);
             let topics = index.heaviest_topics(None, LISTED_TOPICS_MAX).await.ok()?;
             let holdings = Holdings::measure(partition, &group, &index, &query, &topics).await?;
             Some(holdings.heaviest(count))
@@ -168,8 +162,7 @@ impl Queued {
 
     pub(crate) fn reader(&self, partition: PartitionId) -> Reader<'_> {
         Reader {
-            context: self.partitions.reading(),
-            control: &self.control,
+            partitions: &self.partitions,
             members: &self.members,
             partition,
         }

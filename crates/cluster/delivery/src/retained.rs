@@ -15,16 +15,16 @@ use futures::future::{BoxFuture, join_all};
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_control::{ControlPlane, Disk, Members};
 use magpie_partitions::query::topic_filters;
-use magpie_partitions::{Error, HybridClock, Partitions, proto};
+use magpie_partitions::{Error, HybridClock, Partitions};
 use magpie_state::{PartitionId, partitions_of_any};
+use settle_calls::SettleCalls;
 use tokio::time::timeout;
 use tonic::Status;
+use write_behind::WriteBehind;
 
-use crate::RetainedPage;
 use crate::direct::link::retained_flush::RetainedFlush;
 use crate::retained::write_behind::{RetainedCapacity, RetainedSlot, RetainedWrite};
-use settle_calls::SettleCalls;
-use write_behind::WriteBehind;
+use crate::{RetainedPage, proto};
 
 /// Reads retained messages, stores those of QoS 0 after their delivery, and has the barriers that let a SUBSCRIBE find them. Cheap to clone.
 #[derive(Clone)]
@@ -87,7 +87,7 @@ impl Retained {
         after: Option<&'a TopicName>,
     ) -> BoxFuture<'a, Result<RetainedPage, Error>> {
         Box::pin(read::read_page(
-            self.partitions.reading(),
+            &self.partitions,
             partition,
             filter,
             at_least,
@@ -104,8 +104,12 @@ impl Retained {
         filters: &'a [&'a TopicFilter],
         at_least: u64,
     ) -> BoxFuture<'a, Vec<bool>> {
-        let context = self.partitions.reading();
-        Box::pin(read::has_none(context, partition, filters, at_least))
+        Box::pin(read::has_none(
+            &self.partitions,
+            partition,
+            filters,
+            at_least,
+        ))
     }
 
     /// Stores retained QoS 0 messages in the background, keeping only the newest of each topic. Any later SUBSCRIBE, on any node, finds

@@ -18,11 +18,12 @@ mod kit;
 mod ordered;
 mod pending;
 mod queues;
-mod sweep;
+pub(crate) mod sweep;
 mod windows;
 
 use std::sync::Arc;
 
+pub use assignments::{AssignedMessage, AssignmentTail};
 use futures::future::BoxFuture;
 use magpie_codec::{QoS, TopicFilter};
 use magpie_control::{ControlPlane, Members};
@@ -33,8 +34,6 @@ use magpie_task::Backoff;
 
 use crate::queued::Queued;
 use crate::tail::Feeds;
-
-pub use assignments::{AssignedMessage, AssignmentTail, serve_assignments};
 
 /// Joins share groups, and reads and acknowledges what they assign to this node's connections. Cheap to clone.
 #[derive(Clone)]

@@ -8,17 +8,20 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use magpie_codec::TopicFilter;
 use magpie_control::{Budget, ControlGroup, ControlPlane};
-use magpie_partitions::{Error, Partitions, Watch, proto};
+use magpie_partitions::query::{partition_id, replica};
+use magpie_partitions::{Error, Partitions, Watch};
+use magpie_rpc::Incoming;
 use magpie_state::{PartitionId, Position, partitions_of};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tonic::Status;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Status};
 
 use self::route_covers::RouteCovers;
-use crate::Tail;
 use crate::direct::routes::Routes;
 use crate::tail::barrier::{AdaptiveTimeout, TailBarrier};
 use crate::tail::{Feeds, Interest};
+use crate::{Tail, proto};
 
 /// The tails of all partitions, indexed by partition.
 struct Tails {
@@ -244,13 +247,27 @@ impl Subscriptions {
         Some(*self.tails.get()?.barrier.passed.get(partition)?.borrow())
     }
 
-    /// Serves another node's `Passed` call.
-    pub async fn serve_passed(
+    /// Serves the tail of a node that has no replica.
+    pub(crate) async fn serve_tail(
         &self,
-        request: &proto::PassedRequest,
+        request: Request<Incoming<proto::TailRequest>>,
+    ) -> Result<ReceiverStream<Result<proto::TailChunk, Status>>, Status> {
+        let mut requests = request.into_inner();
+        let first = requests.first().await?;
+        let partition = partition_id(first.partition)?;
+        let group = replica(&self.partitions.groups, partition)?;
+        let stop = self.partitions.stop.clone();
+        let chunks = self.feeds.serve(partition, group, first, requests, stop);
+        Ok(ReceiverStream::new(chunks))
+    }
+
+    /// Serves another node's `Passed` call.
+    pub(crate) async fn serve_passed(
+        &self,
+        request: proto::PassedRequest,
     ) -> Result<proto::PassedReply, Status> {
         match self.tails.get() {
-            Some(tails) => tails.barrier.serve_passed(request).await,
+            Some(tails) => tails.barrier.serve_passed(&request).await,
             // A node that is starting has no subscribers to wait for.
             None => Ok(proto::PassedReply {}),
         }

@@ -13,18 +13,16 @@ mod reader;
 mod remote;
 mod serve;
 
+pub(crate) use entry::Entry;
+pub use feed::Feeds;
+pub(crate) use interest::Interest;
 use magpie_partitions::Partitions;
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_state::{LogMessage, NodeId, PartitionId};
 use magpie_task::Backoff;
-use tokio::sync::watch;
-
-use remote::RemoteTail;
-
-pub(crate) use entry::Entry;
-pub use feed::Feeds;
-pub(crate) use interest::Interest;
 pub(crate) use reader::{Read, Reader};
+use remote::RemoteTail;
+use tokio::sync::watch;
 
 const LOG: &str = "magpie_cluster::tail";
 
@@ -206,10 +204,10 @@ impl Tail {
         let elsewhere = leader.filter(|leader| *leader != self.partitions.local.node);
         // Only a leader on another node can be asked. If this node leads, a gap cannot be filled; if no leader is known, wait.
         if let Some(leader) = elsewhere {
-            let channel = self.partitions.channels.forwarding(leader);
+            let calls = &self.partitions.calls;
             let interest = self.interest.clone();
-            let opening = RemoteTail::open(channel, partition, from, everything, interest);
-            if let Some(Some(remote)) = leaders.while_led_by(group, leader, opening).await {
+            let opening = RemoteTail::open(calls, partition, leader, from, everything, interest);
+            if let Some(remote) = opening.await {
                 self.source = Source::Remote(Box::new(remote), leader);
                 return;
             }

@@ -290,6 +290,18 @@ impl Config {
                 problem: text.to_owned(),
             })
         };
+        self.check_membership(&mut problem);
+        push::check(self, &mut problem);
+        for (key, text) in settings.out_of_bounds() {
+            problem(key, text);
+        }
+        self.check_deadlines(&mut problem);
+        self.check_history(&mut problem);
+        self.check_filters(&mut problem);
+        problems
+    }
+
+    fn check_membership(&self, problem: &mut impl FnMut(&'static str, &str)) {
         if self.partitions == 0 || self.partitions > magpie_state::PARTITIONS_MAX {
             problem("partitions", "must be 1 to 1024");
         }
@@ -319,10 +331,10 @@ impl Config {
         {
             problem(error.key, &error.problem);
         }
-        push::check(self, &mut problem);
-        for (key, text) in settings.out_of_bounds() {
-            problem(key, text);
-        }
+    }
+
+    fn check_deadlines(&self, problem: &mut impl FnMut(&'static str, &str)) {
+        let settings = self.settings.get();
         if settings.expire_within < Duration::from_secs(1) {
             problem("history.expire_within", "must be at least 1s");
         }
@@ -343,6 +355,9 @@ impl Config {
                 "must be 0s, or from cluster.erase_within to 366d",
             );
         }
+    }
+
+    fn check_history(&self, problem: &mut impl FnMut(&'static str, &str)) {
         if self.history_files_max < 16 {
             problem("history.open_files", "must be at least 16");
         }
@@ -366,6 +381,10 @@ impl Config {
         {
             problem("history.verify_every", "must be 0s, or 1s to 366d");
         }
+    }
+
+    fn check_filters(&self, problem: &mut impl FnMut(&'static str, &str)) {
+        let settings = self.settings.get();
         if settings.retention.len() > RETENTION_RULES_MAX {
             problem("retention", "has too many rules: at most 64");
         }
@@ -400,7 +419,6 @@ impl Config {
                 );
             }
         }
-        problems
     }
 }
 

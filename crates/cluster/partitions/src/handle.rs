@@ -11,13 +11,14 @@ use magpie_state::{ClientId, NodeIncarnation, PartitionId, partition_of, partiti
 use magpie_task::Backoff;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tonic::Status;
 
 use crate::bulk::BulkTurn;
 use crate::groups::Groups;
 use crate::interface::status::fatal_switch::FatalSwitch;
 use crate::leaders::Leaders;
 use crate::outages::Outages;
-use crate::query::{Batches, LargeReads, Query, QueryContext, ReadContext, here_or_leader};
+use crate::query::{Calls, LargeReads};
 use crate::read_index::{self, ReadIndexes};
 use crate::replica_task::Partition;
 use crate::stream::Stream;
@@ -48,13 +49,15 @@ pub struct Partitions {
     pub leaders: Leaders,
     /// The connections to other nodes.
     pub channels: Channels,
+    /// Sends calls to any node.
+    pub calls: Calls,
+    /// Paces and shares the large messages that come from other nodes.
+    pub large: Arc<LargeReads>,
     /// Paces this node's changes to very many sessions.
     pub bulk: Arc<BulkTurn>,
     /// Cancelled when the node stops.
     pub stop: CancellationToken,
     pub(crate) rounds: Arc<ReadRounds>,
-    batches: Batches,
-    large: Arc<LargeReads>,
     /// Both are indexed by partition.
     read_indexes: Arc<OnceLock<Vec<ReadIndexes>>>,
     streams: Arc<OnceLock<Vec<Stream>>>,
@@ -79,6 +82,7 @@ impl Partitions {
         let mut leaders = Leaders::new(&config);
         leaders.outages = Outages::new(stop.clone());
         Self {
+            calls: Calls::new(&channels, &leaders, &config, &stop),
             local,
             leaders,
             config,
@@ -90,7 +94,6 @@ impl Partitions {
             bulk: Arc::default(),
             stop,
             rounds: Arc::new(rounds),
-            batches: Batches::default(),
             large: Arc::default(),
             read_indexes: Arc::default(),
             streams: Arc::default(),
@@ -100,7 +103,7 @@ impl Partitions {
     /// Starts the read indexes, by which the local replicas become [current](Groups::current). Called once, when the number of
     /// partitions is known.
     pub fn start_reads(&self, count: u16) {
-        let start = |it| ReadIndexes::start(PartitionId(it), self.clone());
+        let start = |it| ReadIndexes::new(PartitionId(it), self);
         self.read_indexes
             .get_or_init(|| (0..count).map(start).collect());
         magpie_task::spawn(read_index::judge_replicas(self.clone()));
@@ -115,6 +118,14 @@ impl Partitions {
     /// Whether the streams have started.
     pub fn is_formed(&self) -> bool {
         self.streams.get().is_some()
+    }
+
+    /// Refuses a call from another node until the streams have started.
+    pub fn check_formed(&self) -> Result<(), Status> {
+        if self.is_formed() {
+            return Ok(());
+        }
+        Err(Status::unavailable("the node is starting"))
     }
 
     /// The number of partitions, which is fixed when the cluster is created.
@@ -189,49 +200,11 @@ impl Partitions {
         }));
     }
 
-    /// The context for a single query.
-    pub fn asking(&self) -> QueryContext<'_> {
-        QueryContext {
-            node: self.local.node,
-            groups: &self.groups,
-            leaders: &self.leaders,
-            channels: &self.channels,
-            batches: &self.batches,
-            config: &self.config,
-        }
-    }
-
-    /// The context for a read that is retried until the publish deadline.
-    pub fn reading(&self) -> ReadContext<'_> {
-        ReadContext {
-            asking: self.asking(),
-            large: &self.large,
-            stop: &self.stop,
-            deadline: self.config.publish_deadline,
-        }
-    }
-
     /// An index of the partition's log that covers everything committed before this call.
     pub async fn read_index(&self, partition: PartitionId) -> Result<u64, Error> {
         let index = self.read_indexes(partition).ask().await;
         let why = "a partition has no leader with a quorum";
         index.ok_or_else(|| self.outages().explain(partition, why))
-    }
-
-    /// Repeats a query until the partition's leader answers, or the publish deadline has passed.
-    ///
-    /// # Errors
-    /// [`Error::NotProposed`] with the text `too_late`; [`Error::Unavailable`]; [`Error::Stopping`].
-    pub async fn ask_leader<O, Q: Query<O> + Clone>(
-        &self,
-        partition: PartitionId,
-        request: Q,
-        too_late: &'static str,
-    ) -> Result<Q::Answer, Error> {
-        let (context, asking) = (self.reading(), self.asking());
-        let leader = || asking.leader(partition, request.clone(), context.deadline);
-        let too_late = Error::NotProposed(too_late);
-        here_or_leader(context, partition, || async { None }, leader, too_late).await
     }
 
     /// A read index that covers every change acknowledged before this call; 0 if no leader responds in time.

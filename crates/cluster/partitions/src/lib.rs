@@ -1,6 +1,6 @@
-//! This node's access to the partitions: its replicas, the leader of each group, ordered writes, and queries to a replica or a leader.
+//! This node's access to the partitions: its replicas, the leader of each group, ordered writes, and calls to a node, a leader or a replica.
 //!
-//! It is the lowest crate of the cluster, so it also has the settings, the gRPC messages and the plain types that all others share. It does
+//! It is the lowest crate of the cluster, so it also has the settings and the plain types that all others share. It does
 //! not know where replicas should run, and knows no feature. [`Partitions`] is its handle.
 //!
 //! Three readers follow a replica's log: the topic `index`, the archive in `magpie_archive`, and
@@ -13,6 +13,7 @@
 extern crate self as magpie_partitions;
 
 mod bulk;
+mod calls;
 pub mod clock;
 mod config;
 pub mod groups;
@@ -28,6 +29,7 @@ pub mod replica_task;
 mod shared_records;
 pub mod stream;
 
+pub use calls::proto;
 pub use config::erasure_schedule::OldPass;
 pub use config::settings::{ClusterSettings, RetentionRule};
 pub use config::{Config, ConfigError};
@@ -47,20 +49,7 @@ pub use interface::status::{
 };
 pub use interface::subscribe::{ShareMember, Watch};
 pub use magpie_clock::{Clock, DueTime, Earlier, HybridClock, Later};
-
-/// Messages and services of `/proto/cluster.proto`.
-pub mod proto {
-    #![allow(
-        missing_docs,
-        unreachable_pub,
-        unused_qualifications,
-        clippy::all,
-        clippy::allow_attributes_without_reason,
-        clippy::use_self,
-        reason = "generated code; the proto file says what its items are"
-    )]
-    tonic::include_proto!("magpie.cluster.v1");
-}
+pub use query::{Calls, Timeout};
 
 #[cfg(test)]
 #[allow(

@@ -1,237 +1,350 @@
-//! Routes read-only queries to a local replica or to the partition leader. Each [`Query`] defines its own content.
+//! Sends calls to a node, to the leader of a partition, or to any of its replicas.
 //!
-//! A read that a client waits for uses [`here_or_leader`], which retries until a deadline. A periodic task queries
-//! [once](QueryContext::leader), because its next round is the retry.
+//! A call to this node goes straight to its handler. A read that a client waits for is retried until
+//! the publish deadline. A periodic task calls once, because its next round is the retry.
+//!
+//! Each failure is returned with its cause, and logged, so a caller that only needs to know whether
+//! there was a reply may drop the error.
 
 mod batch;
 mod large;
+mod requests;
 
 use std::pin::pin;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use magpie_codec::TopicFilter;
+use futures::Stream;
+use futures::future::BoxFuture;
 use magpie_raft::GroupId;
-use magpie_rpc::{Channels, PeerChannel};
+use magpie_rpc::{Call, CallError, Channels, Handlers, Incoming, Method, Payload, StreamCall};
 use magpie_state::{NodeId, PartitionId};
-use magpie_task::Backoff;
+use magpie_task::{Backoff, OpaqueArc, Throttle};
 use tokio_util::sync::CancellationToken;
-use tonic::{Request, Response, Status};
 
-use self::batch::Batched;
-pub use self::batch::{BATCH_QUERIES_MAX, Batches, combine_results};
+use self::batch::Batches;
+pub(crate) use self::batch::serve_batch;
 pub use self::large::{LARGE_BYTES_MIN, LargeReads};
-use crate::groups::Groups;
+pub use self::requests::{no_replica, partition_id, replica, topic_filters, unavailable};
 use crate::interface::group_ids::group_of;
 use crate::leaders::{Changes, Leaders, SILENT_AFTER};
-use crate::replica_task::Partition;
 use crate::{Config, Error};
 
-/// The handles needed to query any partition.
-#[derive(Clone, Copy)]
-pub struct QueryContext<'a> {
-    /// This node. It serves queries to the partitions that it leads without an RPC.
-    pub node: NodeId,
-    /// The replicas that serve local queries.
-    pub groups: &'a Groups,
-    /// Decides where a query goes, and when it is abandoned.
-    pub leaders: &'a Leaders,
-    /// Carries queries to other nodes.
-    pub channels: &'a Channels,
-    /// Combines them on the way.
-    pub batches: &'a Batches,
-    /// Extends the timeouts of queries to other nodes, if it supports long links.
-    pub config: &'a Config,
+const LOG: &str = "magpie_cluster::calls";
+
+/// A local replica that lags gets this long to catch up before the leader is asked.
+pub const LOCAL_WITHIN: Duration = Duration::from_millis(200);
+/// The timeout for a node to accept a stream.
+const OPEN_WITHIN: Duration = Duration::from_secs(3);
+
+const NO_LEADER: CallError = CallError::not_sent("the partition has no known leader");
+const LEADER_CHANGED: CallError = CallError::unknown("the partition has a new leader");
+
+/// Makes this node's calls. Cheap to clone.
+#[derive(Clone)]
+pub struct Calls(OpaqueArc<Inner>);
+
+struct Inner {
+    node: NodeId,
+    channels: Channels,
+    leaders: Leaders,
+    config: Arc<Config>,
+    stop: CancellationToken,
+    batches: Batches,
+    /// The server owns them. They refer to this value, so a strong reference would leak the node.
+    handlers: OnceLock<Weak<Handlers>>,
+    /// By the path of the call.
+    failures: Throttle<&'static str>,
 }
 
-/// A read that a client waits for: where to send it, and when to give up.
-#[derive(Clone, Copy)]
-pub struct ReadContext<'a> {
-    /// Sends each attempt.
-    pub asking: QueryContext<'a>,
-    /// Paces and shares the large messages that come from other nodes.
-    pub large: &'a LargeReads,
-    /// Ends the read when the node stops.
-    pub stop: &'a CancellationToken,
-    /// The timeout of all attempts together.
-    pub deadline: Duration,
+/// How long a call waits for its reply. A `Duration` converts to the first variant.
+#[derive(Debug, Clone, Copy)]
+pub enum Timeout {
+    /// This long, and [longer](Config::for_call) if the cluster is configured for slow links.
+    Scaled(Duration),
+    /// This long. The caller has allowed for the links.
+    Exact(Duration),
+    /// The caller bounds the wait.
+    Never,
 }
 
-/// A request that a node can serve from a replica. Implement it with [`query!`](crate::query!).
-///
-/// The requests are generated in this crate, so the crate that serves one may implement the trait only with a type of its own as `Owner`.
-/// Each request has one implementation, and the compiler infers the parameter.
-pub trait Query<Owner>: prost::Message + Sized + 'static {
-    /// The reply to this request.
-    type Answer: prost::Message + Default + 'static;
-
-    /// The name of its gRPC method, if it may share a call with other queries. That suits those which a client causes in many partitions.
-    const BATCHED_AS: Option<&str> = None;
-
-    /// Sends the query to another node.
-    fn send(
-        request: Request<Self>,
-        to: PeerChannel,
-    ) -> impl Future<Output = Result<Response<Self::Answer>, Status>> + Send;
-
-    /// Serves the query from the local replica.
-    fn answer(self, groups: &Groups) -> impl Future<Output = Result<Self::Answer, Status>> + Send;
+impl From<Duration> for Timeout {
+    fn from(within: Duration) -> Self {
+        Self::Scaled(within)
+    }
 }
 
-/// Implements [`Query`] for a request, given its reply type, its gRPC method, and the function that serves it from the local replicas.
-#[macro_export]
-macro_rules! query {
-    ($request:ident -> $reply:ident: $call:ident, $serve:ident) => {
-        $crate::query!($request -> $reply: $call, $serve, None);
-    };
-    (batched $request:ident -> $reply:ident: $call:ident, $serve:ident) => {
-        $crate::query!($request -> $reply: $call, $serve, Some(stringify!($call)));
-    };
-    ($request:ident -> $reply:ident: $call:ident, $serve:ident, $batched_as:expr) => {
-        const _: () = {
-            use tonic::{Request, Response, Status};
-            use $crate::proto;
+impl Calls {
+    pub(crate) fn new(
+        channels: &Channels,
+        leaders: &Leaders,
+        config: &Arc<Config>,
+        stop: &CancellationToken,
+    ) -> Self {
+        Self(OpaqueArc::new(Inner {
+            node: channels.identity().node,
+            channels: channels.clone(),
+            leaders: leaders.clone(),
+            config: Arc::clone(config),
+            stop: stop.clone(),
+            batches: Batches::new(channels.clone()),
+            handlers: OnceLock::new(),
+            failures: Throttle::default(),
+        }))
+    }
 
-            #[allow(unreachable_pub, reason = "callers in other crates infer it")]
-            pub struct Owner;
+    /// Calls one node once.
+    ///
+    /// # Errors
+    /// [`CallError`].
+    pub async fn node<C: Call>(
+        &self,
+        node: NodeId,
+        request: C,
+        within: impl Into<Timeout>,
+    ) -> Result<C::Reply, CallError> {
+        let reply = self.send(node, C::METHOD, Payload::new(request), within.into());
+        self.typed::<C>(reply.await?)
+    }
 
-            impl $crate::query::Query<Owner> for proto::$request {
-                type Answer = proto::$reply;
+    /// Calls the leader of a partition once.
+    ///
+    /// # Errors
+    /// Also if the partition is unavailable, or its leader is unknown or changes.
+    pub async fn leader<C: Call>(
+        &self,
+        partition: PartitionId,
+        request: C,
+        within: impl Into<Timeout>,
+    ) -> Result<C::Reply, CallError> {
+        let request = Payload::new(request);
+        let reply = self.send_while_available(partition, C::METHOD, request, within.into());
+        self.typed::<C>(reply.await?)
+    }
 
-                const BATCHED_AS: Option<&str> = $batched_as;
+    /// Repeats a call until the leader of a partition answers.
+    ///
+    /// # Errors
+    /// As [`retry`](Self::retry), where the late error is [`Error::NotProposed`] with this text.
+    pub async fn until_leader<C: Call + Clone>(
+        &self,
+        partition: PartitionId,
+        request: C,
+        too_late: &'static str,
+    ) -> Result<C::Reply, Error> {
+        const { assert!(C::METHOD.is_idempotent) };
+        let within = self.0.config.publish_deadline;
+        let attempt = || self.leader(partition, request.clone(), within);
+        self.retry(partition, Error::NotProposed(too_late), attempt)
+            .await
+    }
 
-                async fn send(
-                    request: Request<Self>,
-                    to: magpie_rpc::PeerChannel,
-                ) -> Result<Response<Self::Answer>, Status> {
-                    proto::partitions_client::PartitionsClient::new(to)
-                        .max_decoding_message_size(magpie_rpc::MESSAGE_BYTES_MAX)
-                        .$call(request)
-                        .await
-                }
-
-                async fn answer(
-                    self,
-                    groups: &$crate::groups::Groups,
-                ) -> Result<Self::Answer, Status> {
-                    $serve(groups, self).await
-                }
+    /// Repeats a call until the local replica of a partition answers, or else its leader, which has
+    /// the timeout `within` for each attempt.
+    ///
+    /// # Errors
+    /// As [`until_leader`](Self::until_leader).
+    pub async fn until_replica<C: Call + Clone>(
+        &self,
+        partition: PartitionId,
+        request: C,
+        within: Duration,
+        too_late: &'static str,
+    ) -> Result<C::Reply, Error> {
+        const { assert!(C::METHOD.is_idempotent) };
+        // Each attempt begins here again, because a replica may have appeared or caught up.
+        let attempt = || async {
+            match self.node(self.0.node, request.clone(), LOCAL_WITHIN).await {
+                Ok(reply) => Ok(reply),
+                Err(_) => self.leader(partition, request.clone(), within).await,
             }
         };
-    };
-}
-
-/// Counts a call to the service `Partitions` of another node.
-pub fn count_call() {
-    magpie_metrics::PARTITION_CALLS_TOTAL.increment(1);
-}
-
-impl QueryContext<'_> {
-    /// Queries one node once. Returns `None` if the query fails or times out.
-    pub async fn node<O, Q: Query<O>>(
-        &self,
-        node: NodeId,
-        query: Q,
-        within: Duration,
-    ) -> Option<Q::Answer> {
-        if node == self.node {
-            let answer = tokio::time::timeout(within, query.answer(self.groups));
-            return answer.await.ok()?.ok();
-        }
-        let within = self.config.for_call(within);
-        let call = self.send(node, query, within);
-        tokio::time::timeout(within, call).await.ok()?
+        self.retry(partition, Error::NotProposed(too_late), attempt)
+            .await
     }
 
-    /// Queries the leader of a partition once. Returns `None` if the partition is unavailable, no leader is known, the leader changes, or the
-    /// query fails or times out.
-    pub async fn leader<O, Q: Query<O>>(
+    /// Repeats a read of a partition until it succeeds, or the publish deadline has passed.
+    ///
+    /// # Errors
+    /// `too_late`; [`Error::Stopping`]. [`Error::Unavailable`] even with a local replica, which may
+    /// lack an erasure that the lost majority has committed.
+    pub async fn retry<T, F: Future<Output = Result<T, CallError>>>(
         &self,
         partition: PartitionId,
-        question: Q,
-        within: Duration,
-    ) -> Option<Q::Answer> {
-        let asking = pin!(self.leader_despite_outage(partition, question, within));
-        self.leaders.outages.during(partition, asking).await.ok()?
+        too_late: Error,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, Error> {
+        let mut cause = CallError::TIMED_OUT;
+        let outcome = {
+            let attempts = pin!(async {
+                let mut again = RetryPause::new(&self.0.leaders);
+                loop {
+                    match attempt().await {
+                        Ok(reply) => return reply,
+                        Err(error) => cause = error,
+                    }
+                    again.pause().await;
+                }
+            });
+            let attempts = self.0.leaders.outages.during(partition, attempts);
+            tokio::select! {
+                () = self.0.stop.cancelled() => return Err(Error::Stopping),
+                outcome = tokio::time::timeout(self.0.config.publish_deadline, attempts) => outcome,
+            }
+        };
+        outcome.unwrap_or_else(|_| Err(self.give_up(partition, too_late, &cause)))
     }
 
-    pub(crate) async fn leader_despite_outage<O, Q: Query<O>>(
+    /// Opens a stream to the leader of a partition, which must be another node.
+    ///
+    /// # Errors
+    /// Also if the leader changes.
+    pub async fn open<C: StreamCall>(
         &self,
         partition: PartitionId,
-        question: Q,
-        within: Duration,
-    ) -> Option<Q::Answer> {
-        let group = group_of(partition);
-        let leader = self.leaders.leader(group)?;
-        if leader == self.node {
-            let answer = tokio::time::timeout(within, question.answer(self.groups));
-            return answer.await.ok()?.ok();
-        }
-        let call = self.send(leader, question, self.config.for_call(within));
-        self.leaders.while_led_by(group, leader, call).await?
+        leader: NodeId,
+        requests: impl Stream<Item = C> + Send + 'static,
+    ) -> Result<Incoming<C::Reply>, CallError> {
+        debug_assert_ne!(leader, self.0.node, "a local leader needs no stream");
+        let channel = self.0.channels.to(leader, C::METHOD.purpose);
+        let opening = magpie_rpc::open(channel, requests, Some(OPEN_WITHIN));
+        let leaders = &self.0.leaders;
+        let opened = leaders.while_led_by(group_of(partition), leader, opening);
+        let opened = opened.await.unwrap_or(Err(LEADER_CHANGED));
+        opened.inspect_err(|cause| self.log_failure(leader, C::METHOD, cause))
     }
 
-    async fn send<O, Q: Query<O>>(
+    /// Lets the calls to this node reach these handlers.
+    pub(crate) fn serve_with(&self, handlers: &Arc<Handlers>) {
+        self.0.handlers.get_or_init(|| Arc::downgrade(handlers));
+    }
+
+    /// The handlers of this node, unless it is starting or has stopped.
+    pub fn handlers(&self) -> Option<Arc<Handlers>> {
+        self.0.handlers.get()?.upgrade()
+    }
+
+    fn typed<C: Call>(&self, reply: Payload) -> Result<C::Reply, CallError> {
+        let reply = reply.into_message().map_err(CallError::Failed);
+        reply.inspect_err(|cause| self.log_unreadable(C::METHOD, cause))
+    }
+
+    fn send_while_available(
+        &self,
+        partition: PartitionId,
+        method: &'static Method,
+        request: Payload,
+        within: Timeout,
+    ) -> BoxFuture<'_, Result<Payload, CallError>> {
+        Box::pin(async move {
+            let outages = &self.0.leaders.outages;
+            let checked = outages.check([partition]);
+            checked.map_err(|outage| CallError::NotSent(outage.to_string().into()))?;
+            let reply = pin!(self.send_to_leader(partition, method, request, within));
+            let reply = outages.during(partition, reply).await;
+            reply.unwrap_or_else(|outage| Err(CallError::Unknown(outage.to_string().into())))
+        })
+    }
+
+    /// Ignores an outage of the partition, so that this node can catch up before that ends.
+    pub(crate) async fn send_to_leader(
+        &self,
+        partition: PartitionId,
+        method: &'static Method,
+        request: Payload,
+        within: Timeout,
+    ) -> Result<Payload, CallError> {
+        let leaders = &self.0.leaders;
+        let leader = leaders.leader(group_of(partition)).ok_or(NO_LEADER)?;
+        let reply = self.send(leader, method, request, within);
+        if leader == self.0.node {
+            // The local replica notices by itself when it no longer leads.
+            return reply.await;
+        }
+        let reply = leaders.while_led_by(group_of(partition), leader, reply);
+        reply.await.unwrap_or(Err(LEADER_CHANGED))
+    }
+
+    fn send(
         &self,
         node: NodeId,
-        query: Q,
-        within: Duration,
-    ) -> Option<Q::Answer> {
-        let channel = self.channels.forwarding(node);
-        if let Some(method) = Q::BATCHED_AS
-            && let Batched::Answered(reply) = self
-                .batches
-                .send(node, &channel, method, &query, within)
-                .await?
+        method: &'static Method,
+        request: Payload,
+        within: Timeout,
+    ) -> BoxFuture<'_, Result<Payload, CallError>> {
+        let is_local = node == self.0.node;
+        let within = match within {
+            Timeout::Scaled(within) if !is_local => Some(self.0.config.for_call(within)),
+            Timeout::Scaled(within) | Timeout::Exact(within) => Some(within),
+            Timeout::Never => None,
+        };
+        if is_local {
+            return Box::pin(CallError::within(within, self.serve(method, request)));
+        }
+        Box::pin(async move {
+            let reply = self.send_remote(node, method, request, within).await;
+            reply.inspect_err(|cause| self.log_failure(node, method, cause))
+        })
+    }
+
+    async fn serve(&self, method: &Method, request: Payload) -> Result<Payload, CallError> {
+        let not_running = CallError::not_sent("the node is starting or stopping");
+        let handlers = self.handlers().ok_or(not_running)?;
+        let reply = handlers.serve(method.path, request);
+        // A call that waits must not keep all features of a stopped node alive.
+        drop(handlers);
+        reply.await.map_err(|status| {
+            tracing::debug!(target: LOG, call = method.path, cause = status.message(), "a local call has failed");
+            CallError::Failed(status)
+        })
+    }
+
+    async fn send_remote(
+        &self,
+        node: NodeId,
+        method: &'static Method,
+        request: Payload,
+        within: Option<Duration>,
+    ) -> Result<Payload, CallError> {
+        if let Some(name) = method.batch_name
+            && let Some(within) = within
+            && let Some(reply) = self.0.batches.send(node, name, &request, within).await?
         {
-            return prost::Message::decode(reply).ok();
+            return Ok(reply);
         }
-        let mut request = Request::new(query);
-        request.set_timeout(within);
-        count_call();
-        Some(Q::send(request, channel).await.ok()?.into_inner())
+        count_call(method);
+        let channel = self.0.channels.to(node, method.purpose);
+        magpie_rpc::send(channel, method, request, within).await
+    }
+
+    fn log_failure(&self, node: NodeId, method: &Method, cause: &CallError) {
+        if self.0.failures.admits_about(method.path) {
+            tracing::info!(target: LOG, peer = %node, call = method.path, %cause, "a call to another node has failed");
+        }
+    }
+
+    fn log_unreadable(&self, method: &Method, cause: &CallError) {
+        if self.0.failures.admits_about(method.path) {
+            tracing::warn!(target: LOG, call = method.path, %cause, "the reply of another node cannot be read");
+        }
+    }
+
+    fn give_up(&self, partition: PartitionId, error: Error, cause: &CallError) -> Error {
+        if self.0.failures.admits_about("deadline") {
+            tracing::info!(target: LOG, %partition, %error, %cause, "a read has reached its deadline");
+        }
+        error
     }
 }
 
-/// Reads from the local replica, else asks the leader, and repeats both until one of them answers.
-///
-/// Each round begins `here` again, because a replica may have appeared or caught up meanwhile.
-///
-/// # Errors
-/// `too_late` when the deadline has passed; [`Error::Stopping`]. [`Error::Unavailable`] even with a
-/// local replica, which may lack an erasure that the lost majority has committed.
-pub async fn here_or_leader<T, Here, Leader>(
-    context: ReadContext<'_>,
-    partition: PartitionId,
-    here: impl Fn() -> Here,
-    leader: impl Fn() -> Leader,
-    too_late: Error,
-) -> Result<T, Error>
-where
-    Here: Future<Output = Option<T>>,
-    Leader: Future<Output = Option<T>>,
-{
-    let asking = async {
-        let mut again = RetryPause::new(context.asking.leaders);
-        loop {
-            if let Some(answer) = here().await {
-                return answer;
-            }
-            if let Some(answer) = leader().await {
-                return answer;
-            }
-            again.pause().await;
-        }
-    };
-    let asking = pin!(asking);
-    let asking = context.asking.leaders.outages.during(partition, asking);
-    tokio::select! {
-        () = context.stop.cancelled() => Err(Error::Stopping),
-        answer = tokio::time::timeout(context.deadline, asking) => answer.map_err(|_| too_late)?,
+fn count_call(method: &Method) {
+    if method.path.starts_with("/magpie.cluster.v1.Partitions/") {
+        magpie_metrics::PARTITION_CALLS_TOTAL.increment(1);
     }
 }
 
-/// Waits for a leader's reply to a proposal, however slow the commit is. Returns `None` if the leader changes, or is
-/// [silent](Leaders::is_led).
+/// Waits for a leader's reply to a proposal, however slow the commit is. Returns `None` if the
+/// leader changes, or is [silent](Leaders::is_led).
 pub async fn committed<T>(
     leaders: &Leaders,
     group: GroupId,
@@ -268,34 +381,6 @@ impl RetryPause {
             () = Backoff::Prompt.pause() => {}
         }
     }
-}
-
-/// Validates the partition number of a request.
-pub fn partition_id(number: u32) -> Result<PartitionId, Status> {
-    u16::try_from(number)
-        .map(PartitionId)
-        .map_err(|_| Status::invalid_argument("no such partition"))
-}
-
-/// The local replica that serves a request.
-pub fn replica(groups: &Groups, partition: PartitionId) -> Result<Partition, Status> {
-    groups.partition(partition).ok_or_else(no_replica)
-}
-
-/// The error for a request to a node that has no replica of the partition.
-pub fn no_replica() -> Status {
-    Status::failed_precondition("this node has no replica of that partition")
-}
-
-/// Validates the topic filters of a request.
-pub fn topic_filters(texts: Vec<String>) -> Result<Vec<TopicFilter>, Status> {
-    let filters: Result<_, _> = texts.into_iter().map(TopicFilter::try_from).collect();
-    filters.map_err(|_| Status::invalid_argument("not a topic filter"))
-}
-
-/// The error for a request that another replica may be able to serve.
-pub fn unavailable(error: impl ToString) -> Status {
-    Status::unavailable(error.to_string())
 }
 
 #[cfg(test)]

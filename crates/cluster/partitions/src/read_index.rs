@@ -1,7 +1,7 @@
 //! Raft read indexes for linearizable reads, available on any node.
 //!
-//! A [read round](ReadRounds) usually supplies them. Otherwise one task per partition batches the
-//! requests into a query to the leader, which confirms itself with heartbeats. The caller then
+//! A [read round](ReadRounds) usually supplies them. Otherwise concurrent requests
+//! share a call to the leader, which confirms itself with heartbeats. The caller then
 //! waits for a replica to apply the index.
 
 use std::pin::pin;
@@ -9,17 +9,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_raft::ReadRounds;
+use magpie_rpc::{Call as _, Payload, Rounds, Waiter, reply_to_all};
 use magpie_state::PartitionId;
-use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::groups::Groups;
 use crate::leaders::Leaders;
-use crate::query::RetryPause;
+use crate::query::{Calls, RetryPause};
 use crate::replica_task::Partition;
 use crate::{Partitions, group_of, proto};
 
-/// The most requests in one batch, and in the queue. Further callers wait to enqueue.
+/// The most requests that share a call.
 const WAITING_MAX: usize = 4096;
 
 /// Requests read indexes of one partition. Cheap to clone.
@@ -28,27 +29,29 @@ pub struct ReadIndexes {
     partition: PartitionId,
     leaders: Leaders,
     rounds: Arc<ReadRounds>,
-    questions: mpsc::Sender<oneshot::Sender<u64>>,
+    calls: Rounds<(), (), u64>,
     /// The timeout of one request.
     deadline: Duration,
 }
 
 impl ReadIndexes {
-    pub(crate) fn start(partition: PartitionId, partitions: Partitions) -> Self {
-        let (questions, asked) = mpsc::channel(WAITING_MAX);
-        let indexes = Self {
+    pub(crate) fn new(partition: PartitionId, partitions: &Partitions) -> Self {
+        let asker = Asker {
+            partition,
+            calls: partitions.calls.clone(),
+            leaders: partitions.leaders.clone(),
+            within: partitions.config.publish_deadline,
+            stop: partitions.stop.clone(),
+        };
+        Self {
             partition,
             leaders: partitions.leaders.clone(),
             rounds: Arc::clone(&partitions.rounds),
-            questions,
+            calls: Rounds::new(WAITING_MAX, move |(), waiters| {
+                Box::pin(asker.clone().ask_for(waiters))
+            }),
             deadline: partitions.config.publish_deadline,
-        };
-        let stop = partitions.stop.clone();
-        magpie_task::spawn(async move {
-            stop.run_until_cancelled(run(partition, partitions, asked))
-                .await;
-        });
-        indexes
+        }
     }
 
     /// Returns an index that covers everything committed before this call, or `None` if the partition is unavailable, or no leader
@@ -68,9 +71,7 @@ impl ReadIndexes {
                 return Some(index);
             }
             magpie_metrics::PARTITION_READ_FALLBACKS_TOTAL.increment(1);
-            let (answer, answered) = oneshot::channel();
-            self.questions.send(answer).await.ok()?;
-            answered.await.ok()
+            self.calls.ask((), ()).await
         };
         tokio::time::timeout(self.deadline, asking).await.ok()?
     }
@@ -102,50 +103,45 @@ pub(crate) async fn judge_replicas(partitions: Partitions) {
     groups.tend(stop, judge).await;
 }
 
-async fn run(
+/// Asks the leader of one partition for read indexes.
+#[derive(Clone)]
+struct Asker {
     partition: PartitionId,
-    partitions: Partitions,
-    mut asked: mpsc::Receiver<oneshot::Sender<u64>>,
-) {
-    let mut round = Vec::new();
-    while asked.recv_many(&mut round, WAITING_MAX).await > 0 {
-        let mut again = RetryPause::new(&partitions.leaders);
-        // Retries until it succeeds or all callers have given up.
-        while !round.is_empty() {
-            if let Some(index) = ask_leader(&partitions, partition).await {
-                for question in round.drain(..) {
-                    // The caller may have timed out.
-                    let _ = question.send(index);
-                }
-                break;
+    calls: Calls,
+    leaders: Leaders,
+    within: Duration,
+    stop: CancellationToken,
+}
+
+impl Asker {
+    /// Retries until it succeeds, all callers have given up, or the node stops.
+    async fn ask_for(self, mut waiters: Vec<Waiter<(), u64>>) {
+        let mut again = RetryPause::new(&self.leaders);
+        while !waiters.is_empty() {
+            match self.stop.run_until_cancelled(self.ask()).await {
+                Some(Some(index)) => return reply_to_all(waiters, &index),
+                Some(None) => again.pause().await,
+                None => return,
             }
-            again.pause().await;
-            // Requests that arrived meanwhile join the next attempt.
-            while round.len() < WAITING_MAX
-                && let Ok(question) = asked.try_recv()
-            {
-                round.push(question);
-            }
-            round.retain(|question| !question.is_closed());
+            waiters.retain(|(_, reply_to)| !reply_to.is_closed());
         }
+    }
+
+    async fn ask(&self) -> Option<u64> {
+        let method = proto::ReadIndexRequest::METHOD;
+        let request = Payload::new(proto::ReadIndexRequest {
+            partitions: vec![u32::from(self.partition.0)],
+        });
+        let reply = self
+            .calls
+            .send_to_leader(self.partition, method, request, self.within.into());
+        let reply: proto::ReadIndexReply = reply.await.ok()?.into_message().ok()?;
+        reply.indexes.first().copied().filter(|index| *index > 0)
     }
 }
 
-async fn ask_leader(partitions: &Partitions, partition: PartitionId) -> Option<u64> {
-    let request = proto::ReadIndexRequest {
-        partitions: vec![u32::from(partition.0)],
-    };
-    let (asking, within) = (partitions.asking(), partitions.config.publish_deadline);
-    let reply = asking
-        .leader_despite_outage(partition, request, within)
-        .await?;
-    reply.indexes.first().copied().filter(|index| *index > 0)
-}
-
-crate::query!(batched ReadIndexRequest -> ReadIndexReply: read_index, serve);
-
 /// Returns a read index for each requested partition that this node leads, and 0 for the others.
-async fn serve(
+pub(crate) async fn serve(
     groups: &Groups,
     request: proto::ReadIndexRequest,
 ) -> Result<proto::ReadIndexReply, Status> {
@@ -165,13 +161,12 @@ async fn serve(
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use magpie_state::Incarnation;
+    use magpie_rpc::{Channels, Directory, Identity, Secret};
+    use magpie_state::{Incarnation, NodeId, NodeIncarnation};
     use tokio::time::{Instant, sleep};
 
     use super::*;
     use crate::Config;
-    use magpie_rpc::{Channels, Directory, Identity, Secret};
-    use magpie_state::{NodeId, NodeIncarnation};
 
     /// By a clock that the test owns.
     #[tokio::test(start_paused = true)]
@@ -192,7 +187,7 @@ mod tests {
         };
         let channels = Channels::new(identity, Directory::default());
         let partitions = Partitions::new(local, Arc::new(config), channels, Default::default());
-        let indexes = ReadIndexes::start(PartitionId(0), partitions);
+        let indexes = ReadIndexes::new(PartitionId(0), &partitions);
         let first = magpie_task::spawn({
             let indexes = indexes.clone();
             async move { indexes.ask().await }

@@ -12,18 +12,16 @@ use std::time::Duration;
 use std::{env, fs, io};
 
 use futures::stream::{BoxStream, StreamExt as _};
+use proto::raft_client::RaftClient;
+use proto::raft_server::{Raft, RaftServer};
+use proto::{AppendReply, AppendRequest, Entry};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming};
 
-use proto::raft_client::RaftClient;
-use proto::raft_server::{Raft, RaftServer};
-use proto::{AppendReply, AppendRequest, Entry};
-
-#[path = "../src/proto.rs"]
-mod proto;
+magpie_rpc::messages!(pub mod proto = "magpie.raft.v1");
 
 const SECONDS: u32 = 5;
 const PAGE: [u8; 4096] = [1; 4096];

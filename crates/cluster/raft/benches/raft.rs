@@ -19,7 +19,6 @@ use magpie_storage::{Log, Options, PayloadDir, RealDisk, SledStore};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
-use tonic::service::Routes;
 
 /// Counts commands and bytes; nothing that costs.
 #[derive(Default)]
@@ -73,12 +72,11 @@ async fn start(id: u64, dir: &std::path::Path, directory: &Directory) -> RaftGro
     let guard = Guard::new(Arc::clone(&identity));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     directory.set(NodeId(id), listener.local_addr().unwrap().to_string());
-    let services = Routes::new(registry.service(&guard));
     tokio::spawn(rpc::serve(
         listener.into(),
         None,
-        services,
-        std::future::pending(),
+        registry.serve(&guard).into(),
+        Default::default(),
     ));
     let parts = GroupParts {
         group: GroupId(1),

@@ -7,17 +7,22 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magpie_rpc::CallStreams;
+use magpie_rpc::{CallStreams, PeerChannel};
 use magpie_state::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tonic::Status;
 
 use super::proto::{
-    AppendReply, AppendRequest, Heartbeat, HeartbeatResult, HeartbeatsReply, HeartbeatsRequest,
-    LogId,
+    AppendReply, AppendRequest, Heartbeat, HeartbeatResult, HeartbeatsRequest, LogId,
 };
-use super::wire::Client;
+use crate::proto;
+
+magpie_rpc::calls! {
+    impl StreamCall {
+        HeartbeatsRequest -> HeartbeatsReply = "/magpie.raft.v1.Raft/StreamHeartbeats";
+    }
+}
 
 /// How long a round waits for its heartbeats. Later ones are sent alone.
 const GATHER_WITHIN: Duration = Duration::from_millis(2);
@@ -29,7 +34,7 @@ type Reply = oneshot::Sender<Result<AppendReply, Status>>;
 pub(super) struct Heartbeats {
     state: Mutex<State>,
     is_complete: Notify,
-    pub(super) streams: CallStreams<HeartbeatsRequest, HeartbeatsReply>,
+    pub(super) streams: CallStreams<HeartbeatsRequest>,
 }
 
 #[derive(Default)]
@@ -46,7 +51,7 @@ struct State {
 
 struct Batch {
     node: u64,
-    client: Client,
+    channel: PeerChannel,
     heartbeats: Vec<Heartbeat>,
     replies: Vec<Reply>,
 }
@@ -92,17 +97,6 @@ impl Heartbeats {
         }
     }
 
-    /// Sends a batch on a stream that stays open, and returns the reply.
-    pub(super) async fn call(
-        &self,
-        node: NodeId,
-        client: &Client,
-        batch: HeartbeatsRequest,
-    ) -> Result<HeartbeatsReply, Status> {
-        let open = |all| async { client.clone().stream_heartbeats(all).await };
-        self.streams.call(node, batch, open).await
-    }
-
     async fn send_extra(self: Arc<Self>, node: u64, within: Duration) {
         // The groups that are ready get to add their heartbeats first.
         tokio::task::yield_now().await;
@@ -118,7 +112,7 @@ impl Follower {
     /// must send it alone. `within` is the timeout between rounds.
     pub(super) async fn send(
         &self,
-        client: &Client,
+        channel: &PeerChannel,
         request: &AppendRequest,
         within: Duration,
     ) -> Option<Result<AppendReply, Status>> {
@@ -126,7 +120,7 @@ impl Follower {
             let state = &mut *self.all.state.lock();
             let new = || Batch {
                 node: self.node,
-                client: client.clone(),
+                channel: channel.clone(),
                 heartbeats: Vec::new(),
                 replies: Vec::new(),
             };
@@ -177,7 +171,9 @@ impl Batch {
             heartbeats,
             votes_of: Vec::new(),
         };
-        let call = all.call(NodeId(self.node), &self.client, request);
+        let call = all
+            .streams
+            .call(NodeId(self.node), request, || self.channel);
         let results = match tokio::time::timeout(within, call).await {
             Ok(Ok(reply)) => reply.results,
             Ok(Err(_)) | Err(_) => Vec::new(),
@@ -215,7 +211,7 @@ mod tests {
         };
         let identity = Identity::new(NodeId(1), incarnation, Secret::new(b"secret"));
         let channels = Channels::new(identity, Directory::default());
-        let client = Client::new(channels.to(NodeId(7), Purpose::Control));
+        let channel = channels.to(NodeId(7), Purpose::Control);
         let requests_of_a_round = |indexes: [u64; 3]| {
             all.state.lock().missing = followers.len();
             for (follower, index) in followers.iter().zip(indexes) {
@@ -223,7 +219,7 @@ mod tests {
                     prev: Some(LogId { term: 1, index }),
                     ..AppendRequest::default()
                 };
-                let sent = follower.send(&client, &request, Duration::MAX);
+                let sent = follower.send(&channel, &request, Duration::MAX);
                 assert!(sent.now_or_never().is_none());
             }
             let batches = std::mem::take(&mut all.state.lock().batches).into_values();

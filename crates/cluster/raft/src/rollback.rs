@@ -12,25 +12,25 @@
 mod replica;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use magpie_rpc::{Channels, Guard, MESSAGE_BYTES_MAX, Peer, Purpose, StrangerGuard};
+use magpie_rpc::{CallError, Channels, Guard, Handlers, Peer, Purpose};
 use magpie_state::NodeId;
 use magpie_storage::GroupId;
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
-use tonic::service::interceptor::InterceptedService;
-use tonic::{Request, Response, Status};
+use tonic::service::Routes;
+use tonic::{Request, Status};
 
 pub(super) use self::replica::ReplicaGuard;
 use super::entry::Types;
 use super::lineage::Lineage;
-use super::proto::lineages_client::LineagesClient;
-use super::proto::lineages_server::{Lineages, LineagesServer};
 use super::proto::{LineagesReply, LineagesRequest};
 use super::service::Registry;
+use crate::proto;
 
 /// For this long, one comparison with a node serves all groups that it leads.
 const COMPARISON_LASTS: Duration = Duration::from_secs(1);
@@ -73,19 +73,24 @@ impl Participation {
     }
 }
 
+// A node that was declared down is served too. It may have to catch up before it can learn of that.
+magpie_rpc::calls! {
+    impl Call {
+        LineagesRequest -> LineagesReply = "/magpie.raft.v1.Lineages/List",
+            idempotent(), for_strangers();
+    }
+}
+
 fn forked() -> Status {
     Status::failed_precondition("the nodes have committed different entries")
 }
 
 impl Registry {
-    /// Creates the service that answers [`compare`](Self::compare). It also serves a node that was
-    /// declared down, which may have to catch up before it can learn of that.
-    #[must_use]
-    pub fn lineage_service(
-        &self,
-        guard: &Guard,
-    ) -> InterceptedService<LineagesServer<Self>, StrangerGuard> {
-        InterceptedService::new(LineagesServer::new(self.clone()), guard.strangers())
+    /// Creates the node's table of handlers, with the calls of Raft.
+    pub fn serve(&self, guard: &Guard) -> Handlers {
+        let mut handlers = Handlers::new(guard, Routes::new(self.service(guard)));
+        handlers.add_with_peer(&Arc::new(self.clone()), Self::serve_lineages);
+        handlers
     }
 
     /// Subscribes to the discovery of a fork. All RPCs are rejected from then on, and the node must
@@ -130,10 +135,9 @@ impl Registry {
     ///
     /// # Errors
     /// The call fails, or a group has forked.
-    pub async fn compare(&self, channels: &Channels, node: NodeId) -> Result<(), Status> {
-        let mut client = LineagesClient::new(channels.to(node, Purpose::Control))
-            .max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let reply = client.list(LineagesRequest {}).await?.into_inner();
+    pub async fn compare(&self, channels: &Channels, node: NodeId) -> Result<(), CallError> {
+        let channel = channels.to(node, Purpose::Control);
+        let reply = magpie_rpc::call(channel, LineagesRequest {}, None).await?;
         let handlers = self.handlers();
         let shared = handlers.iter().filter_map(|it| {
             let replica = reply.replicas.get(&it.guard().group().0)?;
@@ -146,7 +150,7 @@ impl Registry {
                     let group = guard.group();
                     self.participation.end(Fork { group, node });
                 }
-                return Err(forked());
+                return Err(CallError::Failed(forked()));
             }
         }
         for (guard, lineage, replica) in shared {
@@ -194,7 +198,9 @@ impl Registry {
             if compared.contains_key(&node) {
                 return Ok(());
             }
-            self.compare(&guard.channels, node).await?;
+            self.compare(&guard.channels, node)
+                .await
+                .map_err(CallError::into_status)?;
             compared.insert(node, Instant::now());
             Ok::<_, Status>(())
         };
@@ -203,20 +209,16 @@ impl Registry {
             .map_err(|_| Status::deadline_exceeded("the leader did not list its lineages"))??;
         self.participation.check()
     }
-}
-
-#[tonic::async_trait]
-impl Lineages for Registry {
-    async fn list(
+    async fn serve_lineages(
         &self,
         request: Request<LineagesRequest>,
-    ) -> Result<Response<LineagesReply>, Status> {
+    ) -> Result<LineagesReply, Status> {
         let caller = Peer::of(&request)?.node;
         let handlers = self.handlers().into_iter();
         let replicas = handlers.map(|it| (it.guard().group().0, it.describe_to(caller)));
-        Ok(Response::new(LineagesReply {
+        Ok(LineagesReply {
             replicas: replicas.collect(),
             is_open: self.is_open(),
-        }))
+        })
     }
 }

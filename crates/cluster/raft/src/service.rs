@@ -28,7 +28,6 @@ use super::config::Config;
 use super::driver::AppliedState;
 use super::entry::{LogId, Types, Vote};
 use super::heartbeats::Heartbeats;
-use super::incoming_appends;
 use super::leadership::Leadership;
 use super::proto::raft_server::{Raft as RaftRpcs, RaftServer};
 use super::proto::{
@@ -40,7 +39,7 @@ use super::read_round::Reporter;
 use super::rollback::{Participation, ReplicaGuard};
 use super::transport::GROUP;
 use super::turns::Turns;
-use super::{snapshot, wire};
+use super::{incoming_appends, snapshot, wire};
 
 type Handlers = RwLock<HashMap<u32, Arc<dyn Handler>>>;
 
@@ -61,7 +60,10 @@ pub struct Registry {
 impl Registry {
     /// Creates the gRPC service, wrapped in the member check of `guard`.
     #[must_use]
-    pub fn service(&self, guard: &Guard) -> InterceptedService<RaftServer<Service>, MemberGuard> {
+    pub(crate) fn service(
+        &self,
+        guard: &Guard,
+    ) -> InterceptedService<RaftServer<Service>, MemberGuard> {
         let service = RaftServer::new(Service {
             registry: self.clone(),
             guard: guard.clone(),
@@ -448,7 +450,7 @@ async fn respond<T>(
 }
 
 /// The gRPC service, created by [`Registry::service`].
-pub struct Service {
+pub(crate) struct Service {
     registry: Registry,
     guard: Guard,
 }
@@ -506,6 +508,7 @@ impl RaftRpcs for Service {
                 let registry = registry.clone();
                 async move { Ok(registry.reply_to(peer.node, batch).await) }
             })
+            .map(Response::new)
     }
 
     async fn vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteReply>, Status> {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, Stream, StreamExt as _};
-use magpie_rpc::{Channels, MESSAGE_BYTES_MAX, Purpose};
+use magpie_rpc::{Channels, MESSAGE_BYTES_MAX, PeerChannel, Purpose};
 use magpie_state::{LogExcerpt, NodeId};
 use magpie_storage::GroupId;
 use openraft::alias::SnapshotOf;
@@ -86,13 +86,13 @@ impl Transport {
     fn member_client(&self, target: u64, purpose: Purpose) -> MemberClient {
         let channel = self.channels.to(NodeId(target), purpose);
         MemberClient {
-            client: RaftClient::new(channel)
+            client: RaftClient::new(channel.clone())
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX),
             control: RaftClient::new(self.channels.to(NodeId(target), Purpose::Control)),
             group: MetadataValue::from(self.group.0),
             follower: (purpose == Purpose::Control)
-                .then(|| self.heartbeats.follower(self.group.0, target)),
+                .then(|| (self.heartbeats.follower(self.group.0, target), channel)),
             guard: Arc::clone(&self.guard),
             config: Arc::clone(&self.config),
             failures: 0,
@@ -125,8 +125,8 @@ pub(super) struct MemberClient {
     /// The client for all unary calls, regardless of the purpose.
     control: Client,
     group: MetadataValue<Ascii>,
-    /// Set if this client sends heartbeats.
-    follower: Option<Follower>,
+    /// Set if this client sends heartbeats, which have their own streams on this channel.
+    follower: Option<(Follower, PeerChannel)>,
     guard: Arc<ReplicaGuard>,
     config: Arc<Config>,
     /// The number of consecutive failures to open an append stream.
@@ -145,9 +145,9 @@ impl MemberClient {
 
     async fn heartbeat(&self, mut request: AppendRequest) -> Result<AppendReply, RPCError<Types>> {
         request.needed_from = Some(self.guard.store.needed_from().get());
-        if let Some(follower) = &self.follower
+        if let Some((follower, channel)) = &self.follower
             && let Some(reply) = follower
-                .send(&self.control, &request, self.config.call_within)
+                .send(channel, &request, self.config.call_within)
                 .await
         {
             return reply.map_err(unreachable);

@@ -1,4 +1,4 @@
-//! Conversions between openraft's messages and the protobuf messages of `/proto/raft.proto`.
+//! Conversions between openraft's messages and the protobuf messages of `/proto/raft/raft.proto`.
 //!
 //! Functions named `to_*` decode. Their input comes from another node, so they return an error for malformed input and never panic.
 

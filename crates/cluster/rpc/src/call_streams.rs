@@ -3,15 +3,15 @@
 //!
 //! A stream has at most one call in flight, so no call waits for the reply to another.
 
-use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use futures::{Stream, StreamExt as _};
 use magpie_state::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Status};
 
-use super::guard::{Guard, Peer};
+use crate::{CallError, Guard, Incoming, Peer, PeerChannel, StreamCall};
 
 /// A stream is closed when it has been unused for this many rounds.
 const UNUSED_ROUNDS_MAX: u8 = 5;
@@ -19,25 +19,25 @@ const UNUSED_ROUNDS_MAX: u8 = 5;
 /// The server's side of a stream of calls: one reply for each request, in order.
 pub type Replies<R> = BoxStream<'static, Result<R, Status>>;
 
-/// The client's open streams for one method, with requests `Q` and replies `R`. All calls to a node
+/// The client's open streams for one method. All calls to a node
 /// must use the same [`Purpose`](super::Purpose), because a stream stays on its connection.
-pub struct CallStreams<Q, R>(Mutex<Pool<Q, R>>);
+pub struct CallStreams<C: StreamCall>(Mutex<Pool<C>>);
 
-struct Pool<Q, R> {
+struct Pool<C: StreamCall> {
     /// The entries that have no call in flight, the most recently used last.
-    idle: Vec<Idle<Q, R>>,
+    idle: Vec<Idle<C>>,
     /// The number of calls of [`CallStreams::close_all`].
     generation: u64,
 }
 
-struct Idle<Q, R> {
+struct Idle<C: StreamCall> {
     node: NodeId,
-    stream: (mpsc::Sender<Q>, Streaming<R>),
+    stream: (mpsc::Sender<C>, Incoming<C::Reply>),
     unused_rounds: u8,
 }
 
-impl<Q: Clone, R> CallStreams<Q, R> {
-    /// Sends a request to `node`, and returns the reply. `open` calls the streaming method. The
+impl<C: StreamCall + Clone> CallStreams<C> {
+    /// Sends a request to `node`, and returns the reply. A new stream uses `channel`. The
     /// request may arrive twice.
     ///
     /// If the caller stops waiting, the stream is closed, so that a late reply cannot be mistaken
@@ -45,15 +45,12 @@ impl<Q: Clone, R> CallStreams<Q, R> {
     ///
     /// # Errors
     /// A new stream has failed.
-    pub async fn call<O>(
+    pub async fn call(
         &self,
         node: NodeId,
-        request: Q,
-        open: impl FnOnce(ReceiverStream<Q>) -> O,
-    ) -> Result<R, Status>
-    where
-        O: Future<Output = Result<Response<Streaming<R>>, Status>>,
-    {
+        request: C,
+        channel: impl FnOnce() -> PeerChannel,
+    ) -> Result<C::Reply, CallError> {
         let (idle, generation) = self.take(node);
         // An open stream may have failed or ended since its last use.
         if let Some((requests, mut replies)) = idle.map(|it| it.stream)
@@ -66,8 +63,7 @@ impl<Q: Clone, R> CallStreams<Q, R> {
         let (requests, sent) = mpsc::channel(1);
         // The channel is new, so it has capacity.
         let _ = requests.try_send(request);
-        let opened = Box::pin(open(ReceiverStream::new(sent))).await?;
-        let mut replies = opened.into_inner();
+        let mut replies = crate::open(channel(), ReceiverStream::new(sent), None).await?;
         let reply = replies.message().await?;
         let reply = reply.ok_or_else(|| Status::unavailable("the node is stopping"))?;
         self.keep(node, (requests, replies), generation);
@@ -90,13 +86,13 @@ impl<Q: Clone, R> CallStreams<Q, R> {
         pool.generation += 1;
     }
 
-    fn take(&self, node: NodeId) -> (Option<Idle<Q, R>>, u64) {
+    fn take(&self, node: NodeId) -> (Option<Idle<C>>, u64) {
         let mut pool = self.0.lock();
         let place = pool.idle.iter().rposition(|it| it.node == node);
         (place.map(|at| pool.idle.remove(at)), pool.generation)
     }
 
-    fn keep(&self, node: NodeId, stream: (mpsc::Sender<Q>, Streaming<R>), generation: u64) {
+    fn keep(&self, node: NodeId, stream: (mpsc::Sender<C>, Incoming<C::Reply>), generation: u64) {
         let mut pool = self.0.lock();
         if pool.generation == generation {
             pool.idle.push(Idle {
@@ -108,7 +104,7 @@ impl<Q: Clone, R> CallStreams<Q, R> {
     }
 }
 
-impl<Q, R> Default for CallStreams<Q, R> {
+impl<C: StreamCall> Default for CallStreams<C> {
     fn default() -> Self {
         Self(Mutex::new(Pool {
             idle: Vec::new(),
@@ -126,10 +122,10 @@ impl Guard {
     /// See [`Peer::of`].
     pub fn answer_each<Q, R, F>(
         &self,
-        request: Request<Streaming<Q>>,
+        request: Request<impl Stream<Item = Result<Q, Status>> + Send + 'static>,
         stopped: impl Future<Output = ()> + Send + 'static,
         answer: impl Fn(Peer, Q) -> F + Send + 'static,
-    ) -> Result<Response<Replies<R>>, Status>
+    ) -> Result<Replies<R>, Status>
     where
         Q: Send + 'static,
         F: Future<Output = Result<R, Status>> + Send + 'static,
@@ -142,6 +138,6 @@ impl Guard {
             let answering = admitted.map(|it| answer(peer, it));
             async move { answering?.await }
         });
-        Ok(Response::new(replies.boxed()))
+        Ok(replies.boxed())
     }
 }

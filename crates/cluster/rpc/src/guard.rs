@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
-use magpie_state::{ClusterId, Incarnation, NodeId, Version};
+use magpie_state::{ClusterId, Incarnation, NodeId, NodeIncarnation, Version};
 use parking_lot::Mutex;
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
@@ -43,6 +43,14 @@ impl Peer {
     pub fn of<T>(request: &Request<T>) -> Result<Self, Status> {
         let peer = request.extensions().get().copied();
         peer.ok_or_else(|| Status::internal("the call was not authenticated by a guard"))
+    }
+
+    /// The caller's node and incarnation.
+    pub const fn id(&self) -> NodeIncarnation {
+        NodeIncarnation {
+            node: self.node,
+            incarnation: self.incarnation,
+        }
     }
 }
 
@@ -152,7 +160,7 @@ impl Guard {
         StrangerGuard(self.clone())
     }
 
-    fn admit(&self, request: &Request<()>, member: bool) -> Result<Peer, Status> {
+    pub(crate) fn admit(&self, request: &Request<()>, member: bool) -> Result<Peer, Status> {
         let refuse = |caller: &dyn ToString, status: Status| {
             self.log_once(&caller.to_string(), &status);
             Err(status)

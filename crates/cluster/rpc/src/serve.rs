@@ -1,22 +1,25 @@
 //! The server side: one listener and one gRPC server for all services of the node.
 //!
 //! This module accepts connections, completes their TLS handshakes, and sets the HTTP/2 limits that the client side shares. It does not
-//! check calls: each service is wrapped in an interceptor from `guard`.
+//! check calls: [`Handlers`] does that.
 
+use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use magpie_dial::{TcpListener, TcpStream};
 use magpie_task::Backoff;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tonic::service::Routes;
 use tonic::transport::Server;
 use tracing::debug;
 
 use super::cancellable_socket::CancellableSocket;
+use super::handlers::Handlers;
 use super::socket::{Socket, Wire};
 use super::tls::NodeTls;
 
@@ -39,33 +42,33 @@ const FIRST_BYTE_WITHIN: Duration = Duration::from_secs(5);
 const TLS_HANDSHAKE: u8 = 0x16;
 /// The limit on concurrent HTTP/2 streams per connection.
 const STREAMS_MAX: u32 = 4096;
-/// The largest gRPC message between nodes. Services pass it to `max_decoding_message_size`, because tonic's default is lower.
+/// The largest gRPC message between nodes.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-/// Serves `services`, with mTLS if `tls` is given, until `stop` resolves. Then it shuts down gracefully: it sends GOAWAY and waits for the
-/// calls in progress. Services must therefore end their streams, as a Raft group does when it stops.
+/// Serves calls, with mTLS if `tls` is given, until `stop` is cancelled. Then it shuts down gracefully: it sends GOAWAY and waits for the
+/// calls in progress. Handlers must therefore end their streams, as a Raft group does when it stops.
 ///
 /// # Errors
 /// The gRPC server fails. A failed accept is only retried.
-pub async fn serve(
+pub fn serve(
     listener: TcpListener,
     tls: Option<Arc<NodeTls>>,
-    services: Routes,
-    stop: impl Future<Output = ()>,
-) -> Result<(), tonic::transport::Error> {
+    handlers: Arc<Handlers>,
+    stop: CancellationToken,
+) -> BoxFuture<'static, Result<(), tonic::transport::Error>> {
+    let service =
+        tower::service_fn(move |request| handlers.route(request).map(Ok::<_, Infallible>));
     let server = Server::builder()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES_MAX)
         .http2_keepalive_interval(Some(KEEP_ALIVE_EVERY))
         .http2_keepalive_timeout(Some(KEEP_ALIVE_WITHIN))
-        .max_concurrent_streams(STREAMS_MAX)
-        .add_routes(services);
+        .max_concurrent_streams(STREAMS_MAX);
     let (sender, incoming) = mpsc::channel(OPENING_MAX);
     magpie_task::spawn(accept(listener, tls, sender));
-    server
-        .serve_with_incoming_shutdown(ReceiverStream::new(incoming), stop)
-        .await
+    let incoming = ReceiverStream::new(incoming);
+    Box::pin(server.serve_with_incoming_shutdown(service, incoming, stop.cancelled_owned()))
 }
 
 /// Accepts connections and opens them concurrently, until the server drops the receiver. tonic's own accept loop would stop at the first

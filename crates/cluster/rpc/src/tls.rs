@@ -8,12 +8,12 @@ use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use magpie_dial::TcpStream;
+use magpie_task::Throttle;
 use magpie_tls::{Clock, Validity};
-use parking_lot::Mutex;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{ClientConfig, Error, ServerConfig};
@@ -59,7 +59,7 @@ pub struct NodeTls {
     files: TlsFiles,
     clock: Clock,
     configs: ArcSwap<Configs>,
-    last_handshake_warning: Mutex<Option<Instant>>,
+    handshake_warnings: Throttle,
 }
 
 struct Configs {
@@ -79,7 +79,7 @@ impl NodeTls {
             files,
             clock,
             configs: ArcSwap::from_pointee(configs),
-            last_handshake_warning: Mutex::default(),
+            handshake_warnings: Throttle::new(HANDSHAKE_WARNING_EVERY),
         }))
     }
 
@@ -142,9 +142,7 @@ impl NodeTls {
 
     /// Logs a failed handshake with `address`, subject to a rate limit.
     pub(super) fn warn_handshake_failed(&self, address: &impl Display, error: &io::Error) {
-        let mut warned_at = self.last_handshake_warning.lock();
-        if warned_at.is_none_or(|at| at.elapsed() >= HANDSHAKE_WARNING_EVERY) {
-            *warned_at = Some(Instant::now());
+        if self.handshake_warnings.admits() {
             warn!(%address, %error, "TLS handshake with another node failed; check cluster_tls_cert, cluster_tls_ca and cluster_tls_mode on both nodes");
         }
     }

@@ -36,3 +36,6 @@ pub use lifecycle::Node;
 pub use magpie_admin::Metrics;
 pub use magpie_broker::{Listening, Memory, MemorySample};
 pub use magpie_transport::InMemory;
+
+#[cfg(test)]
+mod tests;

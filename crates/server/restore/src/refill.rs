@@ -11,15 +11,15 @@ use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-use magpie_backup::Repository;
-use magpie_partitions::proto::history_fill_reply::Outcome;
-use magpie_partitions::proto::history_fill_request::Step;
-use magpie_state::{ClusterId, PartitionId};
-
-use crate::Error;
 use calls::Calls;
 pub use calls::{CallError, RefillEvent, RunningCluster};
+use magpie_backup::Repository;
+use magpie_cluster::history_proto::history_fill_reply::Outcome;
+use magpie_cluster::history_proto::history_fill_request::Step;
+use magpie_state::{ClusterId, PartitionId};
 use pass::Pass;
+
+use crate::Error;
 
 /// It gives up after this many passes in a row in which no piece was accepted.
 const FRUITLESS_PASSES_MAX: u32 = 10;

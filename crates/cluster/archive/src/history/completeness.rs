@@ -2,11 +2,12 @@
 
 use magpie_codec::TopicFilter;
 use magpie_history::{Entry, Span};
-use magpie_partitions::{Later, proto};
+use magpie_partitions::Later;
 use magpie_state::partition::{HistoryExtent, HistoryGap};
 use magpie_state::{HistoryRule, Position};
 
 use super::window::HistoryWindow;
+use crate::proto;
 use crate::replica::{RuleSeries, archived_of};
 
 /// The messages that one rule keeps in a partition, of those that match it.

@@ -4,20 +4,18 @@
 
 use magpie_history::Span;
 use magpie_partitions::groups::Groups;
-use magpie_partitions::proto;
 use magpie_partitions::query::unavailable;
 use magpie_state::Position;
 use magpie_state::partition::HistoryGap;
 use tonic::Status;
 
 use super::repair::read_page;
+use crate::proto;
 use crate::replica::RuleSeries;
 use crate::replica::serve::{archive_of, follow};
 
-magpie_partitions::query!(HistoryExportRequest -> HistoryExportReply: history_export, serve);
-
 /// Lists the series of the local replica, or serves one page. Fails if the replica has a hole there.
-async fn serve(
+pub(crate) async fn serve(
     groups: &Groups,
     request: proto::HistoryExportRequest,
 ) -> Result<proto::HistoryExportReply, Status> {

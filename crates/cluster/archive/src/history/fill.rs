@@ -11,11 +11,6 @@ use futures::future::{BoxFuture, join_all, try_join_all};
 use magpie_history::Span;
 use magpie_partitions::Error;
 use magpie_partitions::groups::Groups;
-use magpie_partitions::proto::history_fill_reply::Outcome;
-use magpie_partitions::proto::history_fill_request::Step;
-use magpie_partitions::proto::{
-    self, HistoryFillPage, HistoryFillRange, HistoryFillReply, HistoryFillRequest,
-};
 use magpie_partitions::query::{partition_id, unavailable};
 use magpie_partitions::replica_task::propose;
 use magpie_state::partition::{
@@ -26,6 +21,9 @@ use prost::Message as _;
 use tonic::Status;
 
 use super::History;
+use crate::proto::history_fill_reply::Outcome;
+use crate::proto::history_fill_request::Step;
+use crate::proto::{self, HistoryFillPage, HistoryFillRange, HistoryFillReply, HistoryFillRequest};
 use crate::replica::serve::{archive_of, follow};
 use crate::replica::{AnySeries, Archive, FREE_BYTES_MIN};
 
@@ -144,7 +142,10 @@ impl History {
         request: HistoryFillRequest,
     ) -> Result<HistoryFillReply, Error> {
         let late = "a partition has no leader; repeat the request";
-        self.partitions.ask_leader(partition, request, late).await
+        self.partitions
+            .calls
+            .until_leader(partition, request, late)
+            .await
     }
 
     /// Whether a majority of the replicas that the placement names have no hole.
@@ -153,17 +154,15 @@ impl History {
             .control
             .state(|state| state.placement().get(&partition).cloned())
             .unwrap_or_default();
-        let (asking, request) = (
-            self.partitions.asking(),
-            proto::HistoryStatusRequest {
-                partition: partition.0.into(),
-                counts_awaited: true,
-            },
-        );
+        let request = proto::HistoryStatusRequest {
+            partition: partition.0.into(),
+            counts_awaited: true,
+        };
+        let calls = &self.partitions.calls;
         let reports = join_all(
             placed
                 .iter()
-                .map(|node| asking.node(*node, request, STATUS_WITHIN)),
+                .map(|node| calls.node(*node, request, STATUS_WITHIN)),
         )
         .await;
         let complete = reports
@@ -174,9 +173,10 @@ impl History {
     }
 }
 
-magpie_partitions::query!(HistoryFillRequest -> HistoryFillReply: history_fill, serve);
-
-async fn serve(groups: &Groups, request: HistoryFillRequest) -> Result<HistoryFillReply, Status> {
+pub(crate) async fn serve(
+    groups: &Groups,
+    request: HistoryFillRequest,
+) -> Result<HistoryFillReply, Status> {
     let (partition, archive) = (
         partition_id(request.partition)?,
         archive_of(groups, request.partition)?,

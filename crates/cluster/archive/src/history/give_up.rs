@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
+use magpie_partitions::Error;
 use magpie_partitions::groups::Groups;
-use magpie_partitions::{Error, proto};
 use tonic::Status;
 
 use super::History;
+use crate::proto;
 use crate::replica::Archive;
 
 const LOG: &str = "magpie_cluster::history::give_up";
@@ -25,15 +26,15 @@ impl History {
     /// [`Error::NotProposed`] if one of those nodes does not confirm it.
     pub fn give_up_files(&self) -> BoxFuture<'_, Result<BTreeSet<u32>, Error>> {
         Box::pin(async move {
-            let asking = self.partitions.asking();
+            let calls = &self.partitions.calls;
             let mut nodes = self.members.reachable_others();
-            nodes.push(asking.node);
-            let order = |node| asking.node(node, proto::GiveUpFilesRequest {}, ANSWER_WITHIN);
+            nodes.push(self.partitions.local.node);
+            let order = |node| calls.node(node, proto::GiveUpFilesRequest {}, ANSWER_WITHIN);
             let mut partitions = BTreeSet::new();
             for reply in join_all(nodes.into_iter().map(order)).await {
-                let reply = reply.ok_or(Error::NotProposed(
+                let reply = reply.or(Err(Error::NotProposed(
                     "a node does not respond; only the others have given up their missing files",
-                ))?;
+                )))?;
                 partitions.extend(reply.partitions);
             }
             Ok(partitions)
@@ -41,9 +42,7 @@ impl History {
     }
 }
 
-magpie_partitions::query!(GiveUpFilesRequest -> GiveUpFilesReply: give_up_files, serve);
-
-async fn serve(
+pub(crate) async fn serve(
     groups: &Groups,
     _: proto::GiveUpFilesRequest,
 ) -> Result<proto::GiveUpFilesReply, Status> {

@@ -7,7 +7,7 @@ use futures::future::{BoxFuture, try_join_all};
 use magpie_codec::{Message, QoS, TopicName};
 use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_partitions::query::RetryPause;
-use magpie_partitions::{Error, Partitions, proto};
+use magpie_partitions::{Error, Partitions};
 use magpie_state::control::ControlCommand;
 use magpie_state::{HistoryChange, HistoryRule, PartitionId};
 use tokio::sync::Semaphore;
@@ -16,7 +16,7 @@ use super::HistoryTasks;
 use super::slots::Slots;
 use crate::history::read::HISTORY_SELECTIONS_MAX;
 use crate::replica::Archive;
-use crate::{HistoryPage, HistorySelection, SettleQos0};
+use crate::{HistoryPage, HistorySelection, SettleQos0, proto};
 
 /// The timeout of one leader's report.
 const STATUS_WITHIN: Duration = Duration::from_secs(2);
@@ -301,11 +301,11 @@ impl History {
             loop {
                 match self
                     .partitions
-                    .asking()
+                    .calls
                     .leader(PartitionId(partition), request, STATUS_WITHIN)
                     .await
                 {
-                    Some(reply) if reply.revision >= revision => return reply,
+                    Ok(reply) if reply.revision >= revision => return reply,
                     _ => again.pause().await,
                 }
             }

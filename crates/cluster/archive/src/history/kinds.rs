@@ -4,8 +4,9 @@
 //! the messages that they change, and a reader that missed one would show a text that is gone.
 
 use magpie_codec::{ERASED_PROPERTY, MessageProperties};
-use magpie_partitions::proto;
 use magpie_state::Archived;
+
+use crate::proto;
 
 /// The kinds of messages that a reader wants. The default is all.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

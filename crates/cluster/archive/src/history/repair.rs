@@ -13,7 +13,6 @@ use bytes::Bytes;
 use magpie_failpoint::Size;
 use magpie_history::{BlockWriter, Entry, Error, Found, Selection, Span, View, scan};
 use magpie_partitions::groups::Groups;
-use magpie_partitions::proto;
 use magpie_partitions::query::unavailable;
 use magpie_partitions::replica_task::propose;
 use magpie_state::partition::{HistoryCommand, HistoryGap, PartitionCommand, SinkProgress};
@@ -22,6 +21,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::{HistoryTasks, blocking};
+use crate::proto;
 use crate::replica::serve::{archive_of, follow};
 use crate::replica::{AnySeries, Archive, FREE_BYTES_MIN, RuleSeries, in_turn};
 
@@ -139,11 +139,17 @@ impl HistoryTasks {
         };
         let mut fill = None;
         loop {
-            let (asking, began) = (self.partitions.asking(), Instant::now());
-            let reply = asking.node(donor, request.clone(), PAGE_WITHIN).await;
-            let Some(reply) = reply.filter(|_| archive.store.free_bytes() >= FREE_BYTES_MIN) else {
+            let began = Instant::now();
+            let reply = self
+                .partitions
+                .calls
+                .node(donor, request.clone(), PAGE_WITHIN);
+            let Ok(reply) = reply.await else {
                 return Ok(Copied::Failed);
             };
+            if archive.store.free_bytes() < FREE_BYTES_MIN {
+                return Ok(Copied::Failed);
+            }
             let piece = Span {
                 above: reply.above,
                 upto: reply.upto,
@@ -185,10 +191,8 @@ impl HistoryTasks {
     }
 }
 
-magpie_partitions::query!(HistoryCopyRequest -> HistoryCopyReply: history_copy, serve);
-
 /// Serves one page of the oldest piece that the local replica has of the requested span.
-async fn serve(
+pub(crate) async fn serve(
     groups: &Groups,
     request: proto::HistoryCopyRequest,
 ) -> Result<proto::HistoryCopyReply, Status> {

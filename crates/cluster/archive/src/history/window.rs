@@ -1,8 +1,9 @@
 //! The parts of history that a reader is permitted to see. The replica applies them, so that pages and counts skip everything else.
 
 use magpie_history::View;
-use magpie_partitions::proto;
 use magpie_state::Position;
+
+use crate::proto;
 
 /// A range of one partition's history, by position and by time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_history::{Error, Fill, Series, Span, entries};
-use magpie_partitions::proto::history_fill_reply::Outcome;
-use magpie_partitions::proto::{HistoryFillPage, HistoryFillRange};
 use magpie_state::partition::{DigestFilter, PartitionState};
 use magpie_state::{Position, RecordedErasure};
 use tokio::time::Instant;
 
 use super::{Archive, ErasureFilter, archived_of, blocking};
+use crate::proto::history_fill_reply::Outcome;
+use crate::proto::{HistoryFillPage, HistoryFillRange};
 
 /// A piece whose sender has been silent for this long gives way to another sender's.
 const YIELD_AFTER: Duration = Duration::from_secs(10);

@@ -1,9 +1,10 @@
 //! What a partition's leader remembers of a sink between two reports. It is not replicated.
 
 use magpie_codec::MessageId;
-use magpie_partitions::proto;
 use magpie_state::partition::SinkCursor;
 use tokio_util::sync::CancellationToken;
+
+use crate::proto;
 
 /// Every report of every partition may have a topic.
 const TOPIC_BYTES_MAX: usize = 256;

@@ -3,13 +3,15 @@
 
 use std::time::Duration;
 
+use magpie_partitions::Error;
 use magpie_partitions::groups::Groups;
-use magpie_partitions::{Error, proto};
+use magpie_rpc::CallError;
 use magpie_state::PartitionId;
 use tonic::Status;
 
 use super::Sinks;
 use super::status::note;
+use crate::proto;
 use crate::replica::serve::archive_of;
 
 const SKIPPED_WITHIN: Duration = Duration::from_secs(5);
@@ -47,19 +49,24 @@ impl BlockingMessage {
             sink,
             message_id: self.id,
         };
-        let asking = handle.partitions.asking();
-        let reply = asking
+        let calls = &handle.partitions.calls;
+        let reply = calls
             .leader(PartitionId(self.partition), request, SKIPPED_WITHIN)
             .await;
-        let unknown = Error::Unknown("the partition's leader has not confirmed the skip");
-        reply.map(|it| it.is_skipped).ok_or(unknown)
+        match reply {
+            Ok(reply) => Ok(reply.is_skipped),
+            Err(CallError::NotSent(_)) => Err(Error::NotProposed(
+                "the partition's leader cannot be reached; repeat the request",
+            )),
+            Err(_) => Err(Error::Unknown(
+                "the partition's leader has not confirmed the skip",
+            )),
+        }
     }
 }
 
-magpie_partitions::query!(SkipMessageRequest -> SkipMessageReply: skip_message, serve_skip);
-
 /// Passes the order to the delivery, and waits for its commit. The caller limits the time.
-async fn serve_skip(
+pub(crate) async fn serve_skip(
     groups: &Groups,
     request: proto::SkipMessageRequest,
 ) -> Result<proto::SkipMessageReply, Status> {

@@ -78,6 +78,25 @@ enum Next {
     Pause(String),
 }
 
+/// A request to the receiver.
+struct Sent<'a> {
+    events: &'a [Event],
+    /// The number of leading events that the receiver has accepted.
+    accepted: usize,
+    is_examined: bool,
+    /// The last forgotten erasure at the time when the events were read.
+    forgotten: Position,
+}
+
+/// What follows a request that has failed.
+enum Verdict {
+    EndPage(Next),
+    /// The remaining events are sent again, in smaller batches.
+    Resend,
+    /// The first remaining event becomes a dead letter, for this reason.
+    Reject(String),
+}
+
 impl<'a> Delivery<'a> {
     pub(super) async fn start(
         sinks: &'a SinkTasks,
@@ -203,7 +222,7 @@ impl<'a> Delivery<'a> {
                 return Some(Next::Hold(rest));
             }
             let is_examined = link.suspects(&events[0]);
-            let count = if is_examined { 1 } else { count };
+            let events = if is_examined { &events[..1] } else { events };
             let sending = async {
                 match is_examined {
                     true => {
@@ -220,50 +239,20 @@ impl<'a> Delivery<'a> {
                 done += accepted;
                 self.accept(accepted as u64, &page, done - 1);
             }
-            let Some(Failure {
-                kind,
-                mut reason,
-                retry_after,
-                may_concern_message,
-            }) = failure
-            else {
+            let Some(failure) = failure else {
                 self.commit_if_due().await?;
                 continue;
             };
-            if let Some(duration) = retry_after {
-                outlet.hold(duration);
-            }
-            let is_retried = matches!(
-                kind,
-                FailureKind::Temporary | FailureKind::Closed | FailureKind::Refused
-            );
-            if is_retried
-                && may_concern_message
-                && accepted < count
-                && self.batch.fail(count - accepted)
-                && count == 1
-            {
-                reason = self.block(&events[0], reason);
-            }
-            match kind {
-                FailureKind::Closed if is_examined => return Some(Next::Continue),
-                FailureKind::Temporary | FailureKind::Closed => return Some(Next::Retry(reason)),
-                FailureKind::Refused => return Some(Next::Refused(reason)),
-                FailureKind::Gone => return Some(Next::Pause(reason)),
-                FailureKind::RejectedBatch if count - accepted > 1 => {
-                    self.batch.halve(count - accepted);
-                }
-                // Nothing says any more whether the message was erased during its request, so it
-                // is read again before it becomes a dead letter.
-                _ if self.forgotten_erasure() > forgotten => return Some(Next::Continue),
-                FailureKind::RejectedBatch | FailureKind::RejectedEvent => {
-                    let message = &events[accepted].message;
-                    if outlet.rejections.lock().add(message, outlet.pause_senders) {
-                        let reason = format!(
-                            "the receiver has rejected {REJECTIONS_MAX} messages in a row: {reason}"
-                        );
-                        return Some(Next::Pause(reason));
-                    }
+            let request = Sent {
+                events,
+                accepted,
+                is_examined,
+                forgotten,
+            };
+            match self.judge(failure, &request) {
+                Verdict::EndPage(next) => return Some(next),
+                Verdict::Resend => {}
+                Verdict::Reject(reason) => {
                     self.reject(&events[accepted], reason, &page, done).await?;
                     done += 1;
                 }
@@ -278,6 +267,50 @@ impl<'a> Delivery<'a> {
             true if done > 0 && batch_max > 1 => Next::Wait(BATCH_PAUSE),
             true => Next::Wait(READ_PAUSE),
         })
+    }
+
+    /// Decides what follows a request that has failed.
+    fn judge(&mut self, failure: Failure, request: &Sent<'_>) -> Verdict {
+        let outlet = self.outlet;
+        let Failure {
+            kind, mut reason, ..
+        } = failure;
+        if let Some(duration) = failure.retry_after {
+            outlet.hold(duration);
+        }
+        let unaccepted = request.events.len() - request.accepted;
+        let is_retried = matches!(
+            kind,
+            FailureKind::Temporary | FailureKind::Closed | FailureKind::Refused
+        );
+        if is_retried && failure.may_concern_message && unaccepted > 0 {
+            let is_suspect = self.batch.fail(unaccepted);
+            if is_suspect && let [event] = request.events {
+                reason = self.block(event, reason);
+            }
+        }
+        match kind {
+            FailureKind::Closed if request.is_examined => Verdict::EndPage(Next::Continue),
+            FailureKind::Temporary | FailureKind::Closed => Verdict::EndPage(Next::Retry(reason)),
+            FailureKind::Refused => Verdict::EndPage(Next::Refused(reason)),
+            FailureKind::Gone => Verdict::EndPage(Next::Pause(reason)),
+            FailureKind::RejectedBatch if unaccepted > 1 => {
+                self.batch.halve(unaccepted);
+                Verdict::Resend
+            }
+            // Nothing says any more whether the message was erased during its request, so it is read
+            // again before it becomes a dead letter.
+            _ if self.forgotten_erasure() > request.forgotten => Verdict::EndPage(Next::Continue),
+            FailureKind::RejectedBatch | FailureKind::RejectedEvent => {
+                let message = &request.events[request.accepted].message;
+                if outlet.rejections.lock().add(message, outlet.pause_senders) {
+                    return Verdict::EndPage(Next::Pause(format!(
+                        "the receiver has rejected {REJECTIONS_MAX} messages in a row: {reason}"
+                    )));
+                }
+                Verdict::Reject(reason)
+            }
+        }
     }
 
     /// The `next` message, which is the page's event `done`, and some that follow it without a gap.

@@ -94,7 +94,7 @@ type Changed<'a> = BoxFuture<'a, Result<(), SinkError>>;
 /// Adds, changes and inspects sinks. A change returns when it is in force in every partition. Cheap to clone.
 #[derive(Clone)]
 pub struct Sinks {
-    pub(super) partitions: Partitions,
+    pub(crate) partitions: Partitions,
     pub(super) control: ControlGroup,
     pub(super) members: Members,
     settle_qos0: SettleQos0,

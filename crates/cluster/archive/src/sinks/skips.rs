@@ -6,8 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use magpie_codec::{QoS, TopicFilter, TopicName};
-use magpie_partitions::proto;
 use magpie_state::Sink;
+use tonic::Status;
+
+use crate::proto;
 
 /// The counts of this node since it started.
 #[derive(Default)]
@@ -63,12 +65,15 @@ impl SinkSkips {
     }
 
     /// The counts, as this node reports them to others.
-    pub fn report(&self) -> proto::SinkSkipsReply {
+    pub(crate) async fn serve(
+        &self,
+        _: proto::SinkSkipsRequest,
+    ) -> Result<proto::SinkSkipsReply, Status> {
         let count_of = |it: &Arc<Skips>| proto::SinkSkipCount {
             sink: it.sink,
             messages: it.count.load(Ordering::Relaxed),
         };
         let counts = self.0.load().iter().map(count_of).collect();
-        proto::SinkSkipsReply { counts }
+        Ok(proto::SinkSkipsReply { counts })
     }
 }

@@ -6,19 +6,18 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use magpie_history::{Error, Selection, Span, View, scan};
+use magpie_partitions::Timeout;
 use magpie_partitions::groups::Groups;
-use magpie_partitions::proto;
-use magpie_partitions::proto::partitions_client::PartitionsClient;
-use magpie_partitions::query::{count_call, unavailable};
+use magpie_partitions::query::unavailable;
 use magpie_state::partition::{SinkCursor, SinkOmissions, SinkProgress};
 use magpie_state::{PartitionId, Position, Sink};
-use tonic::{Request, Status};
+use tonic::Status;
 
 use super::Sinks;
-use crate::BlockingMessage;
 use crate::replica::serve::{archive_of, follow};
 use crate::replica::sink_notes::{Backlog, SinkNotes};
 use crate::replica::{Archive, blocking};
+use crate::{BlockingMessage, proto};
 
 /// The timeout of one leader's report.
 const REPORT_WITHIN: Duration = Duration::from_secs(2);
@@ -67,10 +66,11 @@ pub(crate) async fn report(handle: &Sinks, partition: u16) -> Option<proto::Sink
     let request = proto::SinkStatusRequest {
         partition: partition.into(),
     };
-    let asking = handle.partitions.asking();
-    asking
+    let calls = &handle.partitions.calls;
+    calls
         .leader(PartitionId(partition), request, REPORT_WITHIN)
         .await
+        .ok()
 }
 
 /// The status of all sinks.
@@ -124,18 +124,20 @@ pub(crate) async fn collect(handle: &Sinks) -> Vec<SinkStatus> {
 
 /// The QoS 0 and direct messages that each sink has skipped, by its id. Each node that responds has counted them since it started.
 pub(crate) async fn skipped(handle: &Sinks) -> BTreeMap<u64, u64> {
-    let ask = |node| async move {
-        let mut client = PartitionsClient::new(handle.partitions.channels.forwarding(node));
-        let mut request = Request::new(proto::SinkSkipsRequest {});
+    let ask = |node| {
         let slowness = handle.members.slowness(node);
-        let within = slowness.map_or(REPORT_WITHIN, |_| SLOW_WITHIN);
-        request.set_timeout(within);
-        count_call();
-        let reply = tokio::time::timeout(within, client.sink_skips(request)).await;
-        Some(reply.ok()?.ok()?.into_inner())
+        let within = Timeout::Exact(slowness.map_or(REPORT_WITHIN, |_| SLOW_WITHIN));
+        handle
+            .partitions
+            .calls
+            .node(node, proto::SinkSkipsRequest {}, within)
     };
-    let others = join_all(handle.members.reachable_others().into_iter().map(ask)).await;
-    let reports = others.into_iter().flatten().chain([handle.skips.report()]);
+    let mut nodes = handle.members.reachable_others();
+    nodes.push(handle.partitions.local.node);
+    let reports = join_all(nodes.into_iter().map(ask))
+        .await
+        .into_iter()
+        .flatten();
     let mut sums = BTreeMap::new();
     for count in reports.flat_map(|it| it.counts) {
         *sums.entry(count.sink).or_default() += count.messages;
@@ -143,10 +145,8 @@ pub(crate) async fn skipped(handle: &Sinks) -> BTreeMap<u64, u64> {
     sums
 }
 
-magpie_partitions::query!(SinkStatusRequest -> SinkStatusReply: sink_status, serve);
-
 /// Reports the sinks of the local replica, if it leads.
-async fn serve(
+pub(crate) async fn serve(
     groups: &Groups,
     request: proto::SinkStatusRequest,
 ) -> Result<proto::SinkStatusReply, Status> {

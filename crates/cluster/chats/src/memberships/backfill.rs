@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use magpie_codec::Text;
 use magpie_failpoint::Size;
-use magpie_partitions::proto;
 use magpie_partitions::replica_task::{Partition, propose};
 use magpie_state::PartitionId;
 use magpie_state::partition::{Backfill, BackfillStep, PartitionCommand, PartitionState};
 use magpie_task::Backoff;
 
 use super::{ANSWER_WITHIN, TopicMemberships};
+use crate::proto;
 
 const LOG: &str = "magpie_cluster::memberships";
 
@@ -50,7 +50,7 @@ impl TopicMemberships {
     async fn send_entries(&self, partition: PartitionId, group: &Partition) -> Option<()> {
         // From then on, every node registers the sessions that it attaches. It decides that after the attach, so the lists have all others.
         let index = *self.control.applied().borrow();
-        self.applied_everywhere(index).await;
+        self.control.applied_everywhere(index).await;
         // This also applies all entries of earlier terms.
         self.step(partition, group, sending(Vec::new(), Vec::new()))
             .await?;
@@ -103,12 +103,9 @@ impl TopicMemberships {
                 partition: u32::from(partition.0),
                 ..Default::default()
             };
-            let asking = self.partitions.asking();
-            while !(asking
-                .leader(partition, request.clone(), ANSWER_WITHIN)
-                .await)
-                .is_some_and(|it| it.has_sent_backfill)
-            {
+            let calls = &self.partitions.calls;
+            let ask = || calls.leader(partition, request.clone(), ANSWER_WITHIN);
+            while !ask().await.is_ok_and(|it| it.has_sent_backfill) {
                 Backoff::Background.pause().await;
             }
         }

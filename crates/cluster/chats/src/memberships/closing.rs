@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures::future::{BoxFuture, try_join_all};
 use magpie_codec::TopicFilter;
 use magpie_failpoint::Size;
+use magpie_partitions::Error;
 use magpie_partitions::replica_task::Partition;
-use magpie_partitions::{Error, proto};
 use magpie_state::{
     MembershipChange, MembershipRequest, PartitionId, Position, Record, TopicMembershipRecord,
     partition_of, partitions_of,
@@ -19,6 +19,7 @@ use magpie_state::{
 use magpie_task::Backoff;
 
 use super::TopicMemberships;
+use crate::proto;
 
 /// The members that one step removes.
 const STEP: Size<usize> = Size::new(1000, "backfill step", 1);

@@ -10,20 +10,20 @@ use std::time::Duration;
 use futures::future::join_all;
 use magpie_codec::Text;
 use magpie_metrics::{Gauge, Metric};
+use magpie_partitions::Event;
 use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_partitions::query::partition_id;
 use magpie_partitions::replica_task::{Partition, propose};
 use magpie_partitions::stream::OutboxBatchId;
-use magpie_partitions::{Event, group_of, proto};
-use magpie_rpc::Purpose;
 use magpie_state::partition::PartitionCommand;
-use magpie_state::{MembershipChange, NodeId, PartitionId};
+use magpie_state::{MembershipChange, PartitionId};
 use magpie_task::Backoff;
 use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::serve::serve;
 use super::{ANSWER_WITHIN, TopicMemberships};
+use crate::proto;
 
 /// The minimum interval between checks of a partition, so that a stream of messages wakes the task only so often.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
@@ -68,16 +68,14 @@ impl TopicMemberships {
         has_removals: bool,
     ) {
         let by_leader = async {
-            if has_removals || self.ask_in_effect(partition, index).await.is_none() {
+            if has_removals || !self.ask_in_effect(partition, index).await {
                 self.ask_confirmed(partition, index, false).await;
             }
         };
         let own = async {
             tokio::time::sleep(self.partitions.config.election_timeout).await;
             self.ask_confirmed(partition, index, true).await;
-            self.control
-                .on_every_node(|node| self.update_node(node, users))
-                .await;
+            self.update_nodes(users).await;
             magpie_failpoint::case!("a membership change is confirmed for its own users");
         };
         tokio::select! {
@@ -87,32 +85,25 @@ impl TopicMemberships {
         }
     }
 
-    /// Asks the leader once. `None` if it fails or is replaced.
-    async fn ask_in_effect(&self, partition: PartitionId, index: u64) -> Option<()> {
-        let leaders = &self.partitions.leaders;
-        let leader = leaders.leader(group_of(partition))?;
+    /// Asks the leader once. Returns false if it fails or is replaced.
+    async fn ask_in_effect(&self, partition: PartitionId, index: u64) -> bool {
         let request = proto::InEffectRequest {
             partition: partition.0.into(),
             index,
         };
-        let asking = async {
-            if leader == self.partitions.local.node {
-                return self.serve_in_effect(request).await;
-            }
-            let channel = self.partitions.channels.to(leader, Purpose::Waiting);
-            let mut sessions = proto::sessions_client::SessionsClient::new(channel);
-            sessions.memberships_in_effect(request).await.map(drop)
-        };
-        let asking = leaders.while_led_by(group_of(partition), leader, asking);
-        tokio::time::timeout(ANSWER_WITHIN, asking)
+        let calls = &self.partitions.calls;
+        calls
+            .leader(partition, request, ANSWER_WITHIN)
             .await
-            .ok()??
-            .ok()
+            .is_ok()
     }
 
     /// Waits until this node has brought the changes into effect, or has applied their
     /// confirmation. The caller bounds the wait.
-    pub async fn serve_in_effect(&self, request: proto::InEffectRequest) -> Result<(), Status> {
+    pub(crate) async fn serve_in_effect(
+        &self,
+        request: proto::InEffectRequest,
+    ) -> Result<proto::InEffectReply, Status> {
         let partition = partition_id(request.partition)?;
         let confirmed = proto::TopicMembershipsRequest {
             partition: request.partition,
@@ -124,9 +115,10 @@ impl TopicMemberships {
         tokio::select! {
             biased;
             // The sender is in `self`.
-            _ = in_effect.wait_for(|it| it.get(&partition) >= Some(&request.index)) => Ok(()),
-            reply = serve(&self.partitions.groups, confirmed) => reply.map(drop),
+            _ = in_effect.wait_for(|it| it.get(&partition) >= Some(&request.index)) => {}
+            reply = serve(&self.partitions.groups, confirmed) => drop(reply?),
         }
+        Ok(proto::InEffectReply {})
     }
 
     pub(super) async fn ask_confirmed(
@@ -142,11 +134,11 @@ impl TopicMemberships {
             skips_connections,
             ..Default::default()
         };
-        let asking = self.partitions.asking();
-        while asking
+        let calls = &self.partitions.calls;
+        while calls
             .leader(partition, request.clone(), ANSWER_WITHIN)
             .await
-            .is_none()
+            .is_err()
         {
             Backoff::Prompt.pause().await;
         }
@@ -203,9 +195,7 @@ impl TopicMemberships {
         });
         if self.are_sent(source, ends, upto.index()).await {
             for users in users.chunks(USERS_MAX) {
-                self.control
-                    .on_every_node(|node| self.update_node(node, users))
-                    .await;
+                self.update_nodes(users).await;
             }
             self.in_effect.send_modify(|it| {
                 it.insert(source, upto.index());
@@ -239,34 +229,29 @@ impl TopicMemberships {
         join_all(sent).await.into_iter().all(|is_sent| is_sent)
     }
 
-    /// Returns whether the node has updated the connections of these users.
-    async fn update_node(&self, node: NodeId, users: &[Text]) -> bool {
-        if node == self.partitions.local.node {
-            return self.update_connections(users.to_vec()).await;
-        }
-        let channel = self.partitions.channels.to(node, Purpose::Waiting);
-        let mut sessions = proto::sessions_client::SessionsClient::new(channel);
+    /// Waits until all nodes have updated the connections of these users.
+    async fn update_nodes(&self, users: &[Text]) {
         let users = users.iter().map(ToString::to_string).collect();
         let request = proto::UpdateMembershipsRequest { users };
-        sessions.update_memberships(request).await.is_ok()
-    }
-
-    async fn update_connections(&self, users: Vec<Text>) -> bool {
-        let (updated, is_updated) = oneshot::channel();
-        let event = Event::MembershipsChanged { users, updated };
-        self.events.send(event).await.is_ok() && is_updated.await.is_ok()
+        self.control.on_every_node(request).await;
     }
 
     /// Serves the leader of a partition in which memberships have changed.
-    pub async fn serve_update(
+    pub(crate) async fn serve_update(
         &self,
         request: proto::UpdateMembershipsRequest,
-    ) -> Result<(), Status> {
+    ) -> Result<proto::UpdateMembershipsReply, Status> {
+        // A node that is starting has no connections.
+        if !self.partitions.is_formed() {
+            return Ok(proto::UpdateMembershipsReply {});
+        }
         let users: Result<_, _> = request.users.into_iter().map(Text::try_from).collect();
         let users = users.map_err(|_| Status::invalid_argument("not a user name"))?;
-        match self.update_connections(users).await {
-            true => Ok(()),
-            false => Err(Status::unavailable("a connection is not updated yet")),
+        let (updated, is_updated) = oneshot::channel();
+        let event = Event::MembershipsChanged { users, updated };
+        if self.events.send(event).await.is_err() || is_updated.await.is_err() {
+            return Err(Status::unavailable("a connection is not updated yet"));
         }
+        Ok(proto::UpdateMembershipsReply {})
     }
 }

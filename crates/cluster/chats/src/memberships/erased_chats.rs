@@ -2,10 +2,11 @@
 
 use futures::future::BoxFuture;
 use magpie_codec::{Text, TopicName};
-use magpie_partitions::{Error, proto};
+use magpie_partitions::Error;
 use magpie_state::{Record, TopicMembershipRecord, partition_of};
 
 use super::TopicMemberships;
+use crate::proto;
 
 /// The most chats in one record.
 const CHATS_MAX: usize = 256;

@@ -6,12 +6,13 @@
 use futures::future::BoxFuture;
 use magpie_codec::{Text, TopicName};
 use magpie_partitions::stream::Stream;
-use magpie_partitions::{Committed, Error, Exception, Mark, proto};
+use magpie_partitions::{Committed, Error, Exception, Mark};
 use magpie_state::{
     ClientId, Position, Record, TextChange, TopicMembership, TopicMembershipRecord, partition_of,
 };
 
 use super::TopicMemberships;
+use crate::proto;
 
 /// Resolves when the connection needs its marker committed. Until then, the marker may wait for others to share its commit.
 pub type Hurry = BoxFuture<'static, ()>;

@@ -1,18 +1,12 @@
 //! Lists topic memberships, from the local replica or else from the leader.
 
-use std::time::Duration;
-
 use futures::future::{BoxFuture, try_join, try_join_all};
 use magpie_codec::{Text, TopicFilter};
-use magpie_partitions::query::here_or_leader;
-use magpie_partitions::{Error, proto};
+use magpie_partitions::Error;
 use magpie_state::{PartitionId, Position, TopicMembership, partition_of};
 
-use super::serve::serve;
 use super::{ANSWER_WITHIN, TopicMemberships};
-
-/// How long the local replica gets to catch up before the leader is asked.
-const LOCAL_WITHIN: Duration = Duration::from_millis(200);
+use crate::proto;
 
 /// The [texts](magpie_state::MembershipTexts) that a read returns. The others are left unset, so
 /// that a caller can neither leak them nor pay for them.
@@ -189,14 +183,11 @@ impl TopicMemberships {
         if request.at_least == 0 {
             request.at_least = self.partitions.read_index(partition).await?;
         }
-        let (asking, request) = (self.partitions.asking(), &request);
-        let here = || async move {
-            let served = serve(&self.partitions.groups, request.clone());
-            tokio::time::timeout(LOCAL_WITHIN, served).await.ok()?.ok()
-        };
-        let leader = || asking.leader(partition, request.clone(), ANSWER_WITHIN);
-        let too_late = Error::NotProposed("a user's partition does not answer");
-        here_or_leader(self.partitions.reading(), partition, here, leader, too_late).await
+        let too_late = "a user's partition does not answer";
+        let calls = &self.partitions.calls;
+        calls
+            .until_replica(partition, request, ANSWER_WITHIN, too_late)
+            .await
     }
 }
 

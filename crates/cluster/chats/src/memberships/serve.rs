@@ -3,20 +3,19 @@
 use magpie_codec::Text;
 use magpie_failpoint::Size;
 use magpie_partitions::groups::Groups;
-use magpie_partitions::proto;
 use magpie_partitions::query::{partition_id, replica, unavailable};
 use magpie_partitions::replica_task::outbox_drained;
 use magpie_state::partition::Backfill;
 use magpie_state::{Position, TopicMembership};
 use tonic::Status;
 
-magpie_partitions::query!(batched TopicMembershipsRequest -> TopicMembershipsReply: topic_memberships, serve);
+use crate::proto;
 
 /// The members that are counted while the state is locked once.
 const COUNT_STEP: Size<usize> = Size::new(4096, "backfill step", 1);
 
 /// Serves a read from the local replica. The caller bounds the wait.
-pub(super) async fn serve(
+pub(crate) async fn serve(
     groups: &Groups,
     request: proto::TopicMembershipsRequest,
 ) -> Result<proto::TopicMembershipsReply, Status> {

@@ -9,13 +9,13 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join_all};
 use magpie_codec::TopicName;
 use magpie_partitions::groups::Groups;
-use magpie_partitions::proto::{self, NoticeNumber};
 use magpie_partitions::query::{no_replica, partition_id, replica, unavailable};
 use magpie_state::{FilterHash, NodeId, PartitionId};
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::ChatNotices;
+use crate::proto::{self, NoticeNumber};
 
 /// The timeout of one partition's search.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -137,19 +137,21 @@ impl ChatNotices {
             nodes: lost.keys().map(|it| it.0).collect(),
             within_ms: u64::try_from(within.as_millis()).ok()?,
         };
-        let asking = self.partitions.asking();
+        let calls = &self.partitions.calls;
         let reply = match self.partitions.groups.current(partition) {
-            Some(_) => asking.node(asking.node, request, ANSWER_WITHIN).await,
-            None => asking.leader(partition, request, ANSWER_WITHIN).await,
+            Some(_) => {
+                calls
+                    .node(self.partitions.local.node, request, ANSWER_WITHIN)
+                    .await
+            }
+            None => calls.leader(partition, request, ANSWER_WITHIN).await,
         };
-        Some(reply?.hashes)
+        Some(reply.ok()?.hashes)
     }
 }
 
-magpie_partitions::query!(ChangedChatsRequest -> ChangedChatsReply: changed_chats, serve);
-
 /// The caller bounds the wait.
-async fn serve(
+pub(crate) async fn serve(
     groups: &Groups,
     request: proto::ChangedChatsRequest,
 ) -> Result<proto::ChangedChatsReply, Status> {

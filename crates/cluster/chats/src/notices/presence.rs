@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use magpie_codec::Text;
-use magpie_partitions::{Event, proto};
+use magpie_partitions::{Event, Timeout};
 use magpie_state::NodeId;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::ChatNotices;
+use crate::proto;
 
 /// The most user names in one call.
 const USERS_MAX: usize = 2048;
@@ -51,10 +52,11 @@ impl ChatNotices {
     }
 
     /// Serves a node whose clients watch chats.
-    pub async fn serve_presence(
+    pub(crate) async fn serve_presence(
         &self,
         request: proto::PresenceRequest,
     ) -> Result<proto::PresenceReply, Status> {
+        self.partitions.check_formed()?;
         let users: Result<_, _> = request.users.into_iter().map(Text::try_from).collect();
         let users = users.map_err(|_| Status::invalid_argument("not a user name"))?;
         let (online, reply) = oneshot::channel();
@@ -81,15 +83,16 @@ impl ChatNotices {
             let request = proto::PresenceRequest {
                 users: some.iter().map(ToString::to_string).collect(),
             };
-            let asking = async {
-                match node == self.partitions.local.node {
-                    true => self.serve_presence(request).await.ok(),
-                    false => Some(self.client(node).presence(request).await.ok()?.into_inner()),
-                }
-            };
-            let within = ANSWER_WITHIN + self.members.idle_commit_time();
-            let reply = tokio::time::timeout(within, asking).await.ok()?;
-            let reply = reply.filter(|it| it.online.len() == some.len())?;
+            let within = Timeout::Exact(ANSWER_WITHIN + self.members.idle_commit_time());
+            let reply = self
+                .partitions
+                .calls
+                .node(node, request, within)
+                .await
+                .ok()?;
+            if reply.online.len() != some.len() {
+                return None;
+            }
             online.extend(reply.online);
             if users.is_empty() {
                 return Some((reply.sent?, online));

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use magpie_codec::{ClusterMark, Message, MessageId, MessageProperties, TopicName, UserProperties};
-use magpie_partitions::proto::Recipient;
+use magpie_codec::{
+    ClusterMark, Message, MessageId, MessageProperties, Text, TopicName, UserProperties,
+};
 use magpie_state::{PartitionId, Position, Publish, preview_properties};
 use serde::Serialize;
 
@@ -16,6 +17,7 @@ use super::preview::Previews;
 use super::recipients::{Page, Place, name_of};
 use super::round::Summary;
 use super::sent::{Name, SentEvent};
+use crate::proto::Recipient;
 
 /// An event ends with the client that brings its list to this size. Further clients get another event.
 const CLIENTS_BYTES: usize = 32 << 10;
@@ -95,6 +97,26 @@ enum Preview<'a> {
     },
 }
 
+/// Names the messages that an event's preview quotes, so that their erasure reaches the event.
+/// `range` is the place of the preview in the payload.
+fn sources_of(
+    partition: PartitionId,
+    mark: ClusterMark,
+    summary: &Summary,
+    edit: Option<(Position, Option<&Text>)>,
+    range: Range<usize>,
+) -> Sources {
+    // The event must outlast an erasure that leaves any message to report.
+    let range = (summary.count > 1 || edit.is_some()).then_some(range);
+    let versions = [(summary.newest.position, summary.sender.as_ref())];
+    let versions = versions.into_iter().chain(edit);
+    let versions = versions.map(|(at, by)| (MessageId::new(partition.0, at.0, mark), by));
+    Sources {
+        properties: preview_properties(&summary.newest.topic, versions, range),
+        expires_ms: summary.all_expire_ms,
+    }
+}
+
 /// Turns a page of recipients of `summaries` into events. Stops after the event that reaches `bytes_max` in all.
 pub(super) fn compose(
     partition: PartitionId,
@@ -159,18 +181,9 @@ pub(super) fn compose(
                 .filter_map(|it| Some((&*it.client, mention_id(it)?)))
                 .collect(),
         });
-        let sources = preview.map(|preview| {
-            let edit = previews.edit_of(summary);
-            // The event must outlast an erasure that leaves any message to report.
-            let range = (summary.count > 1 || edit.is_some()).then(|| preview.range_in(&payload));
-            let versions = [(summary.newest.position, summary.sender.as_ref())];
-            let versions = versions.into_iter().chain(edit);
-            let versions = versions.map(|(at, by)| (MessageId::new(partition.0, at.0, mark), by));
-            Sources {
-                properties: preview_properties(&summary.newest.topic, versions, range),
-                expires_ms: summary.all_expire_ms,
-            }
-        });
+        let edit = previews.edit_of(summary);
+        let sources =
+            preview.map(|it| sources_of(partition, mark, summary, edit, it.range_in(&payload)));
         let properties = sources.iter().flat_map(|it| &it.properties);
         bytes += payload.len() + properties.map(|it| it.1.len()).sum::<usize>();
         events.sources.push(sources);

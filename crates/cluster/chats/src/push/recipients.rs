@@ -7,16 +7,17 @@ use std::time::Duration;
 use magpie_access::{Policy, Subject};
 use magpie_codec::{Text, TopicName};
 use magpie_failpoint::Size;
+use magpie_partitions::Partitions;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::query::{partition_id, replica, unavailable};
 use magpie_partitions::replica_task::Partition;
-use magpie_partitions::{Partitions, proto};
 use magpie_state::partition::{NewestMessage, PartitionState, Recipient};
 use magpie_state::{Basis, ClientId, PartitionId, Position, partition_of};
 use tonic::Status;
 
 use super::round::Summary;
 use super::sent::Name;
+use crate::proto;
 
 /// The most messages in one query, and the size of their names at which it ends.
 const MESSAGES_MAX: Size<usize> = Size::new(1024, "push step", 1);
@@ -255,9 +256,10 @@ async fn ask_about(
             may_wait,
         };
         let mut reply = partitions
-            .asking()
+            .calls
             .leader(target, request, ANSWER_WITHIN)
-            .await?;
+            .await
+            .ok()?;
         for recipient in &mut reply.recipients {
             recipient.message = *indexes.get(recipient.message as usize)?;
         }
@@ -267,11 +269,9 @@ async fn ask_about(
     Page::merge(replies.into_iter().collect::<Option<_>>()?, messages.len())
 }
 
-magpie_partitions::query!(batched RecipientsRequest -> RecipientsReply: recipients, serve);
-
 /// Serves the query for the sessions of a partition that this node leads. The read is linearizable, so a new leader does not overlook
 /// subscriptions or acknowledgements that it has yet to apply.
-async fn serve(
+pub(crate) async fn serve(
     groups: &Groups,
     request: proto::RecipientsRequest,
 ) -> Result<proto::RecipientsReply, Status> {

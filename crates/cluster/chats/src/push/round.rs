@@ -10,9 +10,10 @@ use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
 use magpie_failpoint::Size;
 use magpie_partitions::Later;
 use magpie_partitions::index::PartitionIndex;
-use magpie_partitions::proto::Recipient;
 use magpie_state::partition::{NewestMessage, OpenRound};
 use magpie_state::{ClientId, Erasures, PartitionId, Position, Publish, UserDigest};
+
+use crate::proto::Recipient;
 
 /// The size of one read from the topic index.
 const READ_BYTES: Size<usize> = Size::new(1 << 20, "push step", 300);

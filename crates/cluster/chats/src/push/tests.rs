@@ -2,12 +2,13 @@ use magpie_codec::{
     ClusterMark, MENTION_PROPERTY, MENTIONS_MAX, Message, MessageId, MessageProperties, QoS,
     TopicName,
 };
-use magpie_partitions::{Later, proto};
+use magpie_partitions::Later;
 use magpie_state::{Epoch, ErasedBy, Extensions, Publish, Reach, Source};
 use serde_json::{Value, json};
 
 use super::recipients::Page;
 use super::*;
+use crate::proto;
 
 const MARK: ClusterMark = ClusterMark::new(7 << 108);
 const HERE: PartitionId = PartitionId(3);

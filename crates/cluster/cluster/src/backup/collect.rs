@@ -9,8 +9,6 @@ use futures::future::{join_all, try_join_all};
 use magpie_backup::{Group, Header, Progress, Section, Writer};
 use magpie_history::Span;
 use magpie_partitions::interface::group_ids::{CONTROL, group_of};
-use magpie_partitions::proto::backup_request::Step;
-use magpie_partitions::proto::{BackupList, BackupPin, BackupPins, BackupReply};
 use magpie_state::control::ControlCommand;
 use magpie_state::partition::OutboxNumbers;
 use magpie_state::{NodeId, PartitionId, Position, Version};
@@ -20,6 +18,8 @@ use super::source_client::{SourceClient, Sources};
 use super::spool::{self, Spool};
 use super::{BackupBase, BackupError};
 use crate::backup::Backups;
+use crate::proto::backup_request::Step;
+use crate::proto::{BackupList, BackupPin, BackupPins, BackupReply};
 
 /// The inputs of an attempt.
 pub(super) struct Attempt<'a> {

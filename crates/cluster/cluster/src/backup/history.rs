@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use magpie_archive::proto::{HistoryExportReply, HistoryExportRequest, HistorySeries};
 use magpie_backup::{Piece, Writer};
 use magpie_history::Span;
-use magpie_partitions::proto::{HistoryExportReply, HistoryExportRequest, HistorySeries};
 use magpie_state::partition::SinkProgress;
 use magpie_state::{NodeId, PartitionId};
 use magpie_task::Backoff;
@@ -146,23 +146,28 @@ impl Export {
         partition: PartitionId,
         request: HistoryExportRequest,
     ) -> Result<HistoryExportReply, BackupError> {
-        let (control, deadline) = (&self.backups.control, Instant::now() + RETRY_FOR);
+        let control = &self.backups.control;
+        let deadline = Instant::now() + RETRY_FOR;
+        let mut cause = String::new();
         while Instant::now() < deadline {
             let placed = control.state(|state| state.placement().get(&partition).cloned());
             let mut replicas = placed.unwrap_or_default();
             self.backups.members.put_slow_last(&mut replicas);
             replicas.sort_by_key(|node| *node != self.source);
             for node in replicas {
-                let asking = self.backups.partitions.asking();
-                if let Some(reply) = asking.node(node, request.clone(), ANSWER_WITHIN).await {
-                    self.source = node;
-                    return Ok(reply);
+                let calls = &self.backups.partitions.calls;
+                match calls.node(node, request.clone(), ANSWER_WITHIN).await {
+                    Ok(reply) => {
+                        self.source = node;
+                        return Ok(reply);
+                    }
+                    Err(error) => cause = format!(" (node {node}: {error})"),
                 }
             }
             Backoff::Background.pause().await;
         }
         Err(BackupError::Unavailable(format!(
-            "no reachable replica has all history and sink backlogs of partition {partition}"
+            "no reachable replica has all history and sink backlogs of partition {partition}{cause}"
         )))
     }
 }

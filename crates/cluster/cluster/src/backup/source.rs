@@ -12,8 +12,6 @@ use std::time::Duration;
 use futures::{StreamExt as _, TryStreamExt as _};
 use magpie_partitions::groups::Groups;
 use magpie_partitions::interface::group_ids::CONTROL;
-use magpie_partitions::proto::backup_request::Step;
-use magpie_partitions::proto::{BackupPin, BackupReplica, BackupReply, BackupRow};
 use magpie_partitions::replica_task::Partition;
 use magpie_raft::PinnedCheckpoint;
 use magpie_state::PartitionId;
@@ -21,6 +19,8 @@ use tokio::sync::OwnedMutexGuard;
 use tonic::Status;
 
 use crate::backup::Backups;
+use crate::proto::backup_request::Step;
+use crate::proto::{BackupPin, BackupReplica, BackupReply, BackupRow};
 
 /// How long a new backup waits for the previous one to release this node.
 const RELEASED_WITHIN: Duration = Duration::from_secs(2);

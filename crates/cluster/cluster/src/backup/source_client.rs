@@ -2,18 +2,17 @@
 
 use std::time::Duration;
 
-use magpie_partitions::proto::backup_request::Step;
-use magpie_partitions::proto::backups_client::BackupsClient;
-use magpie_partitions::proto::{BackupReply, BackupRequest};
-use magpie_rpc::Purpose;
+use magpie_rpc::{CallError, Incoming, StreamCall as _};
 use magpie_state::NodeId;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
 use super::BackupError;
 use super::source::Source;
 use crate::backup::Backups;
+use crate::proto::backup_request::Step;
+use crate::proto::{BackupReply, BackupRequest};
 
 /// The timeout for opening a source. It is longer than a source waits for the previous backup.
 const OPEN_WITHIN: Duration = Duration::from_secs(5);
@@ -37,7 +36,7 @@ pub(super) struct SourceClient {
 
 enum Link {
     Local(Box<Source>),
-    Remote(mpsc::Sender<BackupRequest>, Box<Streaming<BackupReply>>),
+    Remote(mpsc::Sender<BackupRequest>, Incoming<BackupReply>),
 }
 
 impl Sources {
@@ -96,12 +95,14 @@ impl Link {
                 .await
                 .map(|it| Self::Local(Box::new(it)));
         }
-        let channel = backups.partitions.channels.to(node, Purpose::Operators);
-        // A single row may be longer than the usual limit of a message.
-        let mut client = BackupsClient::new(channel).max_decoding_message_size(usize::MAX);
+        let purpose = BackupRequest::METHOD.purpose;
+        let channel = backups.partitions.channels.to(node, purpose);
         let (requests, outgoing) = mpsc::channel(1);
-        let replies = client.collect(ReceiverStream::new(outgoing)).await?;
-        Ok(Self::Remote(requests, Box::new(replies.into_inner())))
+        let replies = magpie_rpc::open(channel, ReceiverStream::new(outgoing), None).await;
+        Ok(Self::Remote(
+            requests,
+            replies.map_err(CallError::into_status)?,
+        ))
     }
 
     async fn call(&mut self, step: Step) -> Result<BackupReply, Status> {

@@ -6,14 +6,14 @@ use bytes::BytesMut;
 use futures::future::BoxFuture;
 use magpie_archive::HistorySelection;
 use magpie_codec::{Text, TopicFilter, TopicName};
+use magpie_partitions::Exception;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::query::{no_replica, partition_id, replica, unavailable};
-use magpie_partitions::{Exception, proto};
 use magpie_state::{LogMessage, Position, Publish, ScheduleRecord};
 use tonic::Status;
 
 use super::Eraser;
-use crate::Error;
+use crate::{Error, proto};
 
 /// The most edits that each source contributes.
 const EDITS_MAX: u32 = 8;
@@ -50,7 +50,11 @@ impl Eraser {
             };
             // The schedule comes first, because a message moves from there into history.
             let late = "the topic's partition does not respond";
-            let mut reply = self.partitions.ask_leader(partition, request, late).await?;
+            let mut reply = self
+                .partitions
+                .calls
+                .until_leader(partition, request, late)
+                .await?;
             let mut all = Vec::new();
             for at in reply.positions {
                 let publish = Publish::decode(&mut reply.records);
@@ -166,10 +170,8 @@ impl Eraser {
     }
 }
 
-magpie_partitions::query!(CopiesRequest -> CopiesReply: copies, serve);
-
 /// The caller bounds the wait.
-async fn serve(
+pub(crate) async fn serve(
     groups: &Groups,
     request: proto::CopiesRequest,
 ) -> Result<proto::CopiesReply, Status> {

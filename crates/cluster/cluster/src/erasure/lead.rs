@@ -16,8 +16,7 @@ use magpie_metrics::{Gauge, Metric};
 use magpie_partitions::OldPass;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::leader_gauges::LeaderGauges;
-use magpie_partitions::proto;
-use magpie_partitions::query::{QueryContext, partition_id, replica, unavailable};
+use magpie_partitions::query::{Calls, partition_id, replica, unavailable};
 use magpie_partitions::replica_task::{Partition, outbox_drained, propose, rounds};
 use magpie_state::partition::{PartitionCommand, PartitionState};
 use magpie_state::{NodeId, PartitionId, Position};
@@ -25,6 +24,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::Eraser;
+use crate::proto;
 
 const ROUND_EVERY: Duration = Duration::from_millis(400);
 /// The timeout of one replica's report.
@@ -105,14 +105,10 @@ impl Eraser {
         due_since: Instant,
     ) -> Option<u64> {
         let index = self.partitions.groups.index(partition)?;
-        let partitions = self.control.settings().borrow().as_ref()?.partitions;
         let query = UndeliveredQuery {
-            asking: self.partitions.asking(),
-            partitions,
             // Acknowledged messages go as well: a push event among them may quote an erased one.
             awaits_reports: due_since.elapsed() < REPORTED_WITHIN,
-            known: None,
-            ignored: &[],
+            ..UndeliveredQuery::new(&self.partitions)
         };
         // The state can be ahead of the applied index, up to which the topic index is complete.
         group.wait_applied(upto.index()).await.ok()?;
@@ -145,7 +141,7 @@ impl Eraser {
             return None;
         }
         let completed =
-            completed_by(self.partitions.asking(), partition, group.members().all()).await;
+            completed_by(&self.partitions.calls, partition, group.members().all()).await;
         let completed = completed
             .into_iter()
             .map(|(_, it)| it)
@@ -196,7 +192,7 @@ impl Backlog {
 
 /// Asks replicas up to which erasures they have cleared their disks; `None` for one that does not respond.
 pub(crate) async fn completed_by(
-    asking: QueryContext<'_>,
+    calls: &Calls,
     partition: PartitionId,
     nodes: impl Iterator<Item = NodeId>,
 ) -> Vec<(NodeId, Option<Erased>)> {
@@ -206,10 +202,10 @@ pub(crate) async fn completed_by(
     };
     let asked: Vec<_> = nodes
         .map(|node| async move {
-            let reply = asking.node(node, request, ANSWER_WITHIN).await;
+            let reply = calls.node(node, request, ANSWER_WITHIN).await;
             (
                 node,
-                reply.map(|it| Erased {
+                reply.ok().map(|it| Erased {
                     recent: it.completed,
                     old: it.completed_old(),
                 }),
@@ -219,10 +215,8 @@ pub(crate) async fn completed_by(
     join_all(asked).await
 }
 
-magpie_partitions::query!(ErasureStatusRequest -> ErasureStatusReply: erasure_status, serve_status);
-
 /// Reports on the local replica. The caller bounds the wait.
-async fn serve_status(
+pub(crate) async fn serve_status(
     groups: &Groups,
     request: proto::ErasureStatusRequest,
 ) -> Result<proto::ErasureStatusReply, Status> {

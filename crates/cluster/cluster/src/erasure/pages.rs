@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, try_join_all};
-use magpie_partitions::proto;
 use magpie_state::{PartitionId, Position, RecordedErasure};
 
 use super::Eraser;
-use crate::Error;
+use crate::{Error, proto};
 
 /// Where a page of the record begins. The default is its start.
 #[derive(Debug, Clone, Default)]
@@ -42,7 +41,11 @@ impl Eraser {
                     after,
                 };
                 let late = "a partition has no leader; repeat the request";
-                let reply = self.partitions.ask_leader(partition, request, late).await?;
+                let reply = self
+                    .partitions
+                    .calls
+                    .until_leader(partition, request, late)
+                    .await?;
                 let erasures = RecordedErasure::decode_all(reply.erasures);
                 let erasures = erasures.map_err(|_| {
                     Error::NotProposed("a partition's record of erasures is unreadable")

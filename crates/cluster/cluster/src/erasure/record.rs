@@ -6,7 +6,6 @@ use bytes::Bytes;
 use magpie_metrics::{Gauge, Metric};
 use magpie_partitions::groups::Groups;
 use magpie_partitions::leader_gauges::LeaderGauges;
-use magpie_partitions::proto;
 use magpie_partitions::query::{partition_id, replica, unavailable};
 use magpie_partitions::replica_task::{Partition, propose};
 use magpie_state::partition::{PartitionCommand, PartitionState, RecordLimits};
@@ -14,6 +13,7 @@ use magpie_state::{PartitionId, Position};
 use tonic::Status;
 
 use super::Eraser;
+use crate::proto;
 
 const GAUGES: [&Metric<Gauge, 1>; 2] = [
     &magpie_metrics::ERASURE_RECORD_BYTES,
@@ -92,10 +92,8 @@ impl Eraser {
     }
 }
 
-magpie_partitions::query!(ErasureRecordRequest -> ErasureRecordReply: erasure_record, serve);
-
 /// Serves the pending erasures and then the completed ones. In this order, one that is completed between two pages is not missed.
-async fn serve(
+pub(crate) async fn serve(
     groups: &Groups,
     request: proto::ErasureRecordRequest,
 ) -> Result<proto::ErasureRecordReply, Status> {

@@ -4,10 +4,8 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all, try_join_all};
 use magpie_codec::{AmendmentKind, Message, Text, TopicFilter};
-use magpie_partitions::proto;
 use magpie_partitions::query::partition_id;
 use magpie_partitions::stream::Done;
-use magpie_rpc::Purpose;
 use magpie_state::{
     ConnectionRecord, ErasedBy, Erasure, LogMessage, NodeId, PartitionId, Position, Record,
     partition_of,
@@ -18,7 +16,7 @@ use tonic::Status;
 use super::Eraser;
 use crate::erasure::lead::{Backlog, completed_by};
 use crate::erasure::recent::Source;
-use crate::{Error, HISTORY_AWAITED};
+use crate::{Error, HISTORY_AWAITED, proto};
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// How long a node waits for its replica to apply an erasure. If that lags further, the check of each delivery hides the messages.
@@ -122,8 +120,7 @@ impl Eraser {
                 partitions: partitions.iter().map(|it| it.0.into()).collect(),
                 positions: positions.iter().map(|it| it.0).collect(),
             };
-            let control = &self.control;
-            let hidden = control.on_every_node(|node| self.hide_on(node, request.clone()));
+            let hidden = self.control.on_every_node(request);
             let hidden = timeout(
                 self.partitions.config.down_after + self.partitions.config.publish_deadline,
                 hidden,
@@ -272,7 +269,10 @@ impl Eraser {
     }
 
     /// Serves the node that has committed an erasure.
-    pub(crate) async fn serve_hide(&self, mut request: proto::HideRequest) -> Result<(), Status> {
+    pub(crate) async fn serve_hide(
+        &self,
+        mut request: proto::HideRequest,
+    ) -> Result<proto::HideReply, Status> {
         let erasure = Erasure::decode(&mut request.erasure);
         let erasure = erasure.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let mut applying = Vec::new();
@@ -285,7 +285,7 @@ impl Eraser {
                 .extend(replica.map(|it| async move { it.wait_applied(position.index()).await }));
         }
         let _ = timeout(APPLIED_WITHIN, join_all(applying)).await;
-        Ok(())
+        Ok(proto::HideReply {})
     }
 
     /// Returns its position in each of the partitions.
@@ -316,15 +316,6 @@ impl Eraser {
         };
         let commits: Vec<_> = partitions.iter().copied().map(commit).collect();
         join_all(commits).await.into_iter().collect()
-    }
-
-    async fn hide_on(&self, node: NodeId, request: proto::HideRequest) -> bool {
-        if node == self.partitions.local.node {
-            return self.serve_hide(request).await.is_ok();
-        }
-        let channel = self.partitions.channels.to(node, Purpose::Waiting);
-        let mut sessions = proto::sessions_client::SessionsClient::new(channel);
-        sessions.hide(request).await.is_ok()
     }
 
     /// Waits until the records that are in these outboxes now have reached their partitions.
@@ -362,7 +353,10 @@ impl Eraser {
         };
         let late =
             "a partition has no leader, or a backup is holding its outbox; repeat the request";
-        self.partitions.ask_leader(partition, request, late).await
+        self.partitions
+            .calls
+            .until_leader(partition, request, late)
+            .await
     }
 
     fn is_overdue(&self, status: &proto::ErasureStatusReply) -> bool {
@@ -387,7 +381,7 @@ impl Eraser {
             let members = if is_open { &status.members[..] } else { &[] };
             let members: Vec<_> = members.iter().copied().map(NodeId).collect();
             let mut completed =
-                completed_by(self.partitions.asking(), partition, members.into_iter()).await;
+                completed_by(&self.partitions.calls, partition, members.into_iter()).await;
             completed.retain(|(_, it)| {
                 it.is_none_or(|it| (if awaits_old { it.old } else { it.recent }) < status.released)
             });

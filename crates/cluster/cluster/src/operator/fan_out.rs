@@ -10,20 +10,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use magpie_control::{ControlGroup, ControlPlane, Members};
-use magpie_partitions::{Partitions, proto};
-use magpie_rpc::Purpose;
+use magpie_partitions::{Partitions, Timeout};
+use magpie_rpc::CallError;
 use magpie_state::control::MemberState;
 use magpie_state::{NodeId, NodeIncarnation};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
+
+use crate::proto;
 
 /// The timeout for a node that has not answered recent pings. It is still queried, because it may just have recovered.
 const SILENT_WITHIN: Duration = Duration::from_millis(500);
 /// The timeout for a withdrawn node in a query to all, and for confirming that it is withdrawn.
 const WITHDRAWN_WITHIN: Duration = Duration::from_secs(1);
 /// The largest query. It must hold all the ACL rules that one API request may contain.
-pub(crate) const QUESTION_BYTES_MAX: usize = 3 << 20;
+const QUESTION_BYTES_MAX: usize = 3 << 20;
 /// The largest reply.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
@@ -181,30 +183,20 @@ impl NodeQueries {
                 let why = format!("the query exceeds {QUESTION_BYTES_MAX} bytes");
                 return Err(QueryError::Failed(why));
             }
-            let within = self.partitions.config.for_call(within);
-            if node == self.partitions.local.node {
-                let answer = self.answer(kind.to_owned(), question);
-                let answer = tokio::time::timeout(within, answer).await;
-                return answer.unwrap_or(Err(QueryError::Silent));
-            }
-            let within = match self.is_heard(node) {
-                true => within,
-                false => SILENT_WITHIN,
+            let within = if node == self.partitions.local.node || self.is_heard(node) {
+                self.partitions.config.for_call(within)
+            } else {
+                SILENT_WITHIN
             };
-            let channel = self.partitions.channels.to(node, Purpose::Operators);
-            let mut operators = proto::operators_client::OperatorsClient::new(channel)
-                .max_decoding_message_size(2 * ANSWER_BYTES_MAX);
-            let mut request = Request::new(proto::AskRequest {
+            let request = proto::AskRequest {
                 kind: kind.to_owned(),
                 question,
-            });
-            request.set_timeout(within);
-            // Also times out locally, instead of relying on the peer to enforce the deadline.
-            match tokio::time::timeout(within, operators.ask(request)).await {
-                Ok(Ok(reply)) => Ok(reply.into_inner().answer),
-                Ok(Err(status)) => Err(QueryError::from(&status)),
-                Err(_) => Err(QueryError::Silent),
-            }
+            };
+            let reply = self
+                .partitions
+                .calls
+                .node(node, request, Timeout::Exact(within));
+            Ok(reply.await?.answer)
         })
     }
 
@@ -222,7 +214,11 @@ impl NodeQueries {
     }
 
     /// Runs a query on this node, with bounded concurrency.
-    pub(crate) async fn answer(&self, kind: String, question: Bytes) -> Result<Bytes, QueryError> {
+    pub(crate) async fn serve(
+        &self,
+        request: proto::AskRequest,
+    ) -> Result<proto::AskReply, Status> {
+        let proto::AskRequest { kind, question } = request;
         let starts = || QueryError::Failed(String::from("the node is starting"));
         let answerer = {
             let handlers = self.handlers.lock();
@@ -235,17 +231,17 @@ impl NodeQueries {
         let answer = answerer(kind, question).await?;
         if answer.len() > ANSWER_BYTES_MAX {
             let why = format!("the reply exceeds {ANSWER_BYTES_MAX} bytes; request fewer items");
-            return Err(QueryError::Failed(why));
+            return Err(QueryError::Failed(why).into());
         }
-        Ok(answer)
+        Ok(proto::AskReply { answer })
     }
 }
 
-impl From<&Status> for QueryError {
-    fn from(status: &Status) -> Self {
-        match status.code() {
-            Code::Unimplemented => Self::Unknown,
-            Code::Aborted => Self::Failed(status.message().to_owned()),
+impl From<CallError> for QueryError {
+    fn from(error: CallError) -> Self {
+        match error.code() {
+            Some(Code::Unimplemented) => Self::Unknown,
+            Some(Code::Aborted) => Self::Failed(error.to_string()),
             _ => Self::Silent,
         }
     }

@@ -9,17 +9,15 @@ use futures::future::BoxFuture;
 use magpie_codec::{QoS, Text, TopicFilter};
 use magpie_delivery::queued::Queued;
 use magpie_delivery::sessions::Sessions;
-use magpie_partitions::interface::group_ids::group_of;
+use magpie_partitions::Partitions;
 use magpie_partitions::query::{partition_id, replica, unavailable};
-use magpie_partitions::{Partitions, proto};
-use magpie_rpc::MESSAGE_BYTES_MAX;
 use magpie_state::partition::{PartitionState, SessionSummary, StoredSession};
 use magpie_state::{
     ClientId, Epoch, Incarnation, NodeId, NodeIncarnation, PartitionId, Position, Record,
 };
-use tonic::{Request, Status};
+use tonic::Status;
 
-use crate::{Attach, Error, Fetch, Fetched};
+use crate::{Attach, Error, Fetch, Fetched, proto};
 
 /// The most rows in one response.
 const ROWS_MAX: usize = 1000;
@@ -88,8 +86,7 @@ impl Inspector {
         after: Option<&ClientId>,
         limit: usize,
     ) -> Result<Vec<SessionSummary>, Error> {
-        let leaders = &self.partitions.leaders;
-        leaders.outages.check([partition])?;
+        self.partitions.outages().check([partition])?;
         let at_least = self.partitions.current_index(partition).await?;
         if let Some(group) = self.partitions.groups.current(partition)
             && self
@@ -103,22 +100,17 @@ impl Inspector {
             );
         }
         let unknown = || Error::NotProposed("cannot read the sessions of a partition");
-        let leader = leaders.leader(group_of(partition));
-        let channel = self
-            .partitions
-            .channels
-            .forwarding(leader.ok_or_else(unknown)?);
-        let mut sessions = proto::sessions_client::SessionsClient::new(channel)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let mut request = Request::new(proto::ListRequest {
+        let request = proto::ListRequest {
             partition: u32::from(partition.0),
             after: after.map(ToString::to_string),
             limit: u32::try_from(limit).unwrap_or(u32::MAX),
             at_least,
-        });
-        request.set_timeout(self.partitions.config.for_call(ANSWER_WITHIN));
-        let reply = sessions.list(request).await.map_err(|_| unknown())?;
-        let rows = reply.into_inner().sessions.into_iter();
+        };
+        let reply = self
+            .partitions
+            .calls
+            .leader(partition, request, ANSWER_WITHIN);
+        let rows = reply.await.map_err(|_| unknown())?.sessions.into_iter();
         rows.map(|row| summary(row).ok_or_else(unknown)).collect()
     }
 

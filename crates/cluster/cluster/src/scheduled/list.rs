@@ -5,12 +5,11 @@ use futures::future::try_join_all;
 use magpie_codec::{Text, TopicName};
 use magpie_failpoint::Size;
 use magpie_partitions::groups::Groups;
-use magpie_partitions::proto;
-use magpie_partitions::query::{ReadContext, here_or_leader, partition_id, replica, unavailable};
+use magpie_partitions::query::{Calls, partition_id, replica, unavailable};
 use magpie_state::{LogMessage, PartitionId, Position, Publish};
 use tonic::Status;
 
-use crate::Error;
+use crate::{Error, proto};
 
 /// A partition's reply ends with the message that reaches this size, or after this many messages that do not match.
 const REPLY_BYTES: usize = 256 << 10;
@@ -41,9 +40,11 @@ pub struct ScheduledPage {
     pub next: Option<ScheduledAt>,
 }
 
+const NO_LEADER: &str = "a partition has no leader; repeat the request";
+
 /// Reads from the partitions' leaders, linearizably.
 pub(crate) async fn read(
-    context: ReadContext<'_>,
+    calls: &Calls,
     partitions: Vec<PartitionId>,
     query: &ScheduledQuery,
 ) -> Result<ScheduledPage, Error> {
@@ -61,7 +62,10 @@ pub(crate) async fn read(
             limit: query.limit as u32,
             only_counts: false,
         };
-        Ok::<_, Error>((partition, ask(context, partition, request).await?))
+        Ok::<_, Error>((
+            partition,
+            calls.until_leader(partition, request, NO_LEADER).await?,
+        ))
     };
     let (mut messages, mut ends) = (Vec::new(), Vec::new());
     for (partition, mut reply) in
@@ -90,7 +94,7 @@ pub(crate) async fn read(
 
 /// Counts the messages of a user at the partitions' leaders, linearizably.
 pub(crate) async fn count(
-    context: ReadContext<'_>,
+    calls: &Calls,
     partitions: Vec<PartitionId>,
     user: &str,
 ) -> Result<u64, Error> {
@@ -102,30 +106,14 @@ pub(crate) async fn count(
             only_counts: true,
             ..Default::default()
         };
-        ask(context, partition, request)
+        calls.until_leader(partition, request, NO_LEADER)
     };
     let replies = try_join_all(Vec::from_iter(partitions.into_iter().map(count))).await?;
     Ok(replies.iter().map(|it| it.count).sum())
 }
 
-async fn ask(
-    context: ReadContext<'_>,
-    partition: PartitionId,
-    request: proto::ScheduledRequest,
-) -> Result<proto::ScheduledReply, Error> {
-    let leader = || {
-        context
-            .asking
-            .leader(partition, request.clone(), context.deadline)
-    };
-    let unanswered = Error::NotProposed("a partition has no leader; repeat the request");
-    here_or_leader(context, partition, async || None, leader, unanswered).await
-}
-
-magpie_partitions::query!(ScheduledRequest -> ScheduledReply: scheduled, serve);
-
 /// The caller bounds the wait.
-async fn serve(
+pub(crate) async fn serve(
     groups: &Groups,
     request: proto::ScheduledRequest,
 ) -> Result<proto::ScheduledReply, Status> {

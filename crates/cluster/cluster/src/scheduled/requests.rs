@@ -51,7 +51,7 @@ impl Scheduler {
                 .as_ref()
                 .is_none_or(|topic| self.partitions.of_topic(topic) == *it)
         });
-        Box::pin(list::read(self.partitions.reading(), partitions, query))
+        Box::pin(list::read(&self.partitions.calls, partitions, query))
     }
 
     /// Counts the scheduled messages of a user.
@@ -60,7 +60,7 @@ impl Scheduler {
     /// As [`list`](Self::list).
     pub fn count_of<'a>(&'a self, user: &'a str) -> BoxFuture<'a, Result<u64, Error>> {
         let partitions = Vec::from_iter(self.partitions.all());
-        Box::pin(list::count(self.partitions.reading(), partitions, user))
+        Box::pin(list::count(&self.partitions.calls, partitions, user))
     }
 
     /// Cancels a scheduled message. Returns false if it is not waiting.

@@ -4,13 +4,16 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod backup;
+mod calls;
 mod data_path;
 mod erasure;
+mod formats;
 mod history;
 mod memberships;
 mod node;
 mod queries;
 mod reconnect;
+mod replicas;
 mod sessions;
 mod shares;
 mod sinks;

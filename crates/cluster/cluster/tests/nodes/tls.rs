@@ -1,6 +1,6 @@
 //! TLS between nodes: they find each other by it, and nobody else is let in.
 
-use std::future::{pending, poll_fn};
+use std::future::poll_fn;
 use std::sync::Arc;
 
 use magpie_cluster::{Config, TlsFiles};
@@ -154,18 +154,20 @@ async fn is_reached(client: Option<&TlsFiles>, server: Option<&TlsFiles>) -> boo
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let directory = Directory::default();
     directory.set(NodeId(2), listener.local_addr().unwrap().to_string());
-    let serving = magpie_rpc::serve(
-        listener.into(),
-        server.map(load),
-        Routes::default(),
-        pending(),
-    );
-    tokio::spawn(serving);
     let incarnation = Incarnation {
         counter: 1,
         nonce: 1,
     };
     let identity = Identity::new(NodeId(1), incarnation, Secret::new(b"secret"));
+    let handlers =
+        magpie_rpc::Handlers::new(&magpie_rpc::Guard::new(identity.clone()), Routes::default());
+    let serving = magpie_rpc::serve(
+        listener.into(),
+        server.map(load),
+        handlers.into(),
+        Default::default(),
+    );
+    tokio::spawn(serving);
     let channels = Channels::with_tls(identity, directory, client.map(load));
     let mut channel = channels.forwarding(NodeId(2));
     let ready = poll_fn(|cx| <PeerChannel as Service<Call>>::poll_ready(&mut channel, cx));

@@ -13,12 +13,12 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::Formation;
+use crate::calls::to_json;
 use crate::formats::Formats;
 use crate::group::ControlGroup;
 use crate::members::Members;
 use crate::members::hello::hello;
-use crate::proto::formation_client::FormationClient;
-use crate::proto::{self, to_json};
+use crate::proto;
 use crate::this_node::ThisNode;
 use crate::throttled_log::ThrottledLog;
 
@@ -234,13 +234,17 @@ impl Announcer {
 
     /// Whether the node at `channel` responds, and has no objection to this incarnation. An objection fences this node.
     async fn is_cleared_at(&self, channel: PeerChannel) -> bool {
-        let mut client = FormationClient::new(channel);
+        let announcement = self.announcement();
+        let request = proto::JudgeRequest {
+            member: announcement.member,
+            previous_counter: announcement.previous_counter,
+            previous_nonce: announcement.previous_nonce,
+        };
         let within = self.node.config.for_call(JUDGE_WITHIN);
-        let call = tokio::time::timeout(within, client.judge(self.announcement()));
-        let Ok(Ok(reply)) = call.await else {
+        let Ok(reply) = magpie_rpc::call(channel, request, Some(within)).await else {
             return false;
         };
-        match serde_json::from_slice(&reply.into_inner().answer) {
+        match serde_json::from_slice(&reply.answer) {
             Ok(ControlAnswer::Fenced { newest }) => self.node.fenced(newest),
             Ok(ControlAnswer::Left) => self.node.left(),
             // These responses are no evidence of a stale copy.
@@ -310,11 +314,9 @@ impl Announcer {
             let channel = channels
                 .entry(address)
                 .or_insert_with_key(|address| self.node.channels.stranger(address));
-            let mut client = FormationClient::new(channel.clone());
-            let call = client.announce(request.clone());
-            let reply = tokio::time::timeout(within, call).await;
-            if let Ok(Ok(reply)) = reply
-                && let Ok(answer) = serde_json::from_slice(&reply.into_inner().answer)
+            let reply = magpie_rpc::call(channel.clone(), request.clone(), Some(within)).await;
+            if let Ok(reply) = reply
+                && let Ok(answer) = serde_json::from_slice(&reply.answer)
             {
                 return Some(answer);
             }

@@ -3,17 +3,17 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use magpie_partitions::Error;
 use magpie_partitions::interface::group_ids::CONTROL;
+use magpie_partitions::{Error, Timeout};
 use magpie_raft::ProposeError;
-use magpie_rpc::{MESSAGE_BYTES_MAX, Purpose};
+use magpie_rpc::Purpose;
 use magpie_state::control::{ControlAnswer, ControlCommand, Service};
 use magpie_state::{NodeId, NodeIncarnation};
 use magpie_task::Backoff;
+use tonic::Status;
 
 use super::ControlGroup;
 use crate::proto;
-use crate::proto::membership_client::MembershipClient;
 
 impl ControlGroup {
     /// Proposes a command, and retries until it is committed or the publish deadline passes. Every control command is idempotent. The
@@ -58,12 +58,20 @@ impl ControlGroup {
         let leader = self
             .control_leader()
             .filter(|leader| *leader != self.node.id())?;
-        was_sent.store(true, Ordering::Relaxed);
-        let channel = self.node.channels.to(leader, Purpose::Forwarding);
-        let mut client =
-            MembershipClient::new(channel).max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let call = client.propose(proto::ProposeRequest { command });
-        let reply = self.bounded(call).await?.ok()?.into_inner();
+        // The deadline may end this attempt at any point.
+        let was_sent_before = was_sent.swap(true, Ordering::Relaxed);
+        let request = proto::ProposeRequest { command };
+        let call = self.node.calls.node(leader, request, Timeout::Never);
+        let reply = match self.bounded(call).await? {
+            Ok(reply) => reply,
+            Err(error) => {
+                was_sent.store(
+                    was_sent_before || error.may_have_arrived(),
+                    Ordering::Relaxed,
+                );
+                return None;
+            }
+        };
         if reply.answer.is_empty() {
             if reply.leader != 0 {
                 self.node.leaders.hint(CONTROL, NodeId(reply.leader));
@@ -72,6 +80,13 @@ impl ControlGroup {
         }
         let answer = serde_json::from_slice(&reply.answer).ok()?;
         Some((reply.index, answer))
+    }
+
+    pub(crate) async fn serve_proposal(
+        &self,
+        request: proto::ProposeRequest,
+    ) -> Result<proto::ProposeReply, Status> {
+        Ok(self.propose_here(request.command).await)
     }
 
     /// Proposes a command that another member forwarded. It is never forwarded again.
@@ -162,10 +177,9 @@ impl ControlGroup {
         if leader == self.node.id() {
             return self.read_index_here().await;
         }
-        let client = || MembershipClient::new(self.node.channels.to(leader, Purpose::Forwarding));
-        let open = |all| async { client().stream_control_index(all).await };
+        let channel = || self.node.channels.to(leader, Purpose::Forwarding);
         let request = proto::ControlIndexRequest {};
-        let reply = self.reads.call(leader, request, open).await.ok()?;
+        let reply = self.reads.call(leader, request, channel).await.ok()?;
         Some(reply.index).filter(|index| *index > 0)
     }
 

@@ -1,18 +1,17 @@
 //! The `hello` call, with which a node learns the identity of the node at an address.
 
-use std::error::Error as _;
 use std::time::Duration;
 
 use magpie_partitions::Config;
 use magpie_rpc::PeerChannel;
 use magpie_state::control::Member;
 use magpie_state::{ClusterId, NodeIncarnation, Version};
-use tonic::{Code, Status};
+use tonic::Code;
 
 use super::Members;
+use crate::calls::{cluster_of, from_json, to_json};
 use crate::identity_file::Founding;
-use crate::proto::formation_client::FormationClient;
-use crate::proto::{self, cluster_of, from_json, to_json};
+use crate::proto;
 
 const LOG: &str = "magpie_cluster::control::formation";
 
@@ -84,19 +83,18 @@ pub(crate) async fn hello(
     channel: &PeerChannel,
     here: Option<&Member>,
 ) -> Result<NodeInfo, NoReply> {
-    let mut client = FormationClient::new(channel.clone());
-    let call = client.hello(proto::HelloRequest {
+    let request = proto::HelloRequest {
         member: here.map(to_json).unwrap_or_default().into(),
-    });
-    let reply = tokio::time::timeout(config.for_call(HELLO_WITHIN), call).await;
-    let reply = reply.map_err(|_| "no answer")?.map_err(|status| {
-        tracing::debug!(target: LOG, seed, %status, "seed does not answer");
+    };
+    let within = config.for_call(HELLO_WITHIN);
+    let reply = magpie_rpc::call(channel.clone(), request, Some(within)).await;
+    let reply = reply.map_err(|cause| {
+        tracing::debug!(target: LOG, seed, %cause, "seed does not answer");
         NoReply {
-            why: first_cause(&status),
-            is_secret_refused: status.code() == Code::Unauthenticated,
+            why: cause.to_string(),
+            is_secret_refused: cause.code() == Some(Code::Unauthenticated),
         }
     })?;
-    let reply = reply.into_inner();
     Ok(NodeInfo {
         seed: seed.to_owned(),
         member: from_json(&reply.member).map_err(|_| "its answer cannot be read")?,
@@ -112,13 +110,4 @@ pub(crate) async fn hello(
         is_caller_unknown: reply.is_caller_unknown,
         required_cluster: cluster_of(&reply.required_cluster),
     })
-}
-
-/// The root cause of a transport error, or else the peer's message.
-fn first_cause(status: &Status) -> String {
-    let (mut first, mut cause) = (None, status.source());
-    while let Some(error) = cause {
-        (first, cause) = (Some(error), error.source());
-    }
-    first.map_or_else(|| status.message().to_owned(), ToString::to_string)
 }

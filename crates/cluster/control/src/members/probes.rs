@@ -21,8 +21,7 @@ use tokio::time::{Instant, Sleep, timeout};
 use super::delays::{Delays, WEIGHT_MAX, millis};
 use super::relay::Relays;
 use crate::members::Members;
-use crate::proto::membership_client::MembershipClient;
-use crate::proto::{LinkVitals, ProbeReply, ProbeRequest, Rating, Vitals};
+use crate::proto::{LinkVitals, ProbeRequest, Rating, Vitals};
 
 /// A call waits for a node's scheduler up to this many times.
 pub(crate) const LAGS_PER_CALL: u32 = 8;
@@ -252,12 +251,16 @@ impl Prober {
         &self,
         id: NodeIncarnation,
         purpose: Purpose,
-        stream: &CallStreams<ProbeRequest, ProbeReply>,
+        stream: &CallStreams<ProbeRequest>,
     ) {
-        let client = || MembershipClient::new(self.members.node.channels.to(id.node, purpose));
-        let open = |all| async { client().stream_probe(all).await };
+        let channel = || self.members.node.channels.to(id.node, purpose);
         // HTTP/2 keep-alive ends a call on a dead connection.
-        while stream.call(id.node, ProbeRequest {}, open).await.is_err() && self.is_probed(id) {
+        while stream
+            .call(id.node, ProbeRequest {}, channel)
+            .await
+            .is_err()
+            && self.is_probed(id)
+        {
             Backoff::Background.pause().await;
         }
     }

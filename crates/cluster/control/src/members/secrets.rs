@@ -14,7 +14,6 @@ use tonic::Request;
 use super::Members;
 use super::peers::Peers;
 use crate::proto;
-use crate::proto::membership_client::MembershipClient;
 
 /// The last comparison of a member's secrets with this node's.
 #[derive(Clone, Copy)]
@@ -61,12 +60,9 @@ impl Members {
         self.pings.close_all();
         let within = self.node.config.down_after;
         for channel in self.node.channels.all() {
-            magpie_task::spawn(async move {
-                let mut client = MembershipClient::new(channel);
-                // If this fails, the connection is broken, and the next one begins with the new secrets.
-                let _ =
-                    tokio::time::timeout(within, client.ping(proto::PingRequest::default())).await;
-            });
+            // If this fails, the connection is broken, and the next one begins with the new secrets.
+            let ping = proto::PingRequest::default();
+            magpie_task::spawn(magpie_rpc::call(channel, ping, Some(within)));
         }
     }
 

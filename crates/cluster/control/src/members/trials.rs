@@ -18,7 +18,6 @@ use tonic::Code;
 use super::Members;
 use super::relay::{Relays, Route};
 use crate::proto::PingRequest;
-use crate::proto::membership_client::MembershipClient;
 
 const LOG: &str = "magpie_cluster::control::relay";
 
@@ -166,14 +165,14 @@ impl Members {
             padding,
             ..PingRequest::default()
         };
-        match MembershipClient::new(channel).ping(request).await {
+        match magpie_rpc::call(channel, request, None).await {
             Ok(reply) => {
                 // Without this, the leaders on that node would be unconfirmed until the first ping on a new route.
-                self.learn_leaders(node, asked, reply.get_ref());
+                self.learn_leaders(node, asked, &reply);
                 true
             }
             // The member considers this incarnation ended, which is no fault of the route.
-            Err(status) => status.code() == Code::PermissionDenied,
+            Err(error) => error.code() == Some(Code::PermissionDenied),
         }
     }
 }

@@ -7,16 +7,15 @@ use std::sync::Arc;
 
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt as _};
-use magpie_rpc::{PeerChannel, Tunnel};
+use magpie_rpc::{Incoming, PeerChannel, Tunnel};
 use magpie_state::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, DuplexStream};
 use tokio_util::io::ReaderStream;
 use tokio_util::sync::CancellationToken;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use super::relay::Relays;
 use crate::proto::RelayFrame;
-use crate::proto::membership_client::MembershipClient;
 
 /// The most bytes in one frame, and in the buffer of each direction.
 const FRAME_BYTES: usize = 64 << 10;
@@ -39,19 +38,16 @@ async fn open(relay: PeerChannel, target: NodeId) -> io::Result<DuplexStream> {
     };
     let ended = CancellationToken::new();
     let outgoing = stream::iter([first]).chain(frames(read, ended.clone()));
-    let incoming = MembershipClient::new(relay).relay(outgoing).await;
-    let incoming = incoming
-        .map_err(|status| io::Error::other(format!("the relay failed: {}", status.message())))?;
-    magpie_task::spawn(copy(incoming.into_inner(), write, ended));
+    let incoming = magpie_rpc::open(relay, outgoing, None).await;
+    let incoming =
+        incoming.map_err(|cause| io::Error::other(format!("the relay failed: {cause}")))?;
+    magpie_task::spawn(copy(incoming, write, ended));
     Ok(near)
 }
 
 impl Relays {
     /// Serves a `Relay` call. It connects only to members, and never through a tunnel of its own.
-    pub(crate) async fn carry(
-        &self,
-        mut incoming: Streaming<RelayFrame>,
-    ) -> Result<Frames, Status> {
+    pub(crate) async fn carry(&self, mut incoming: Incoming<RelayFrame>) -> Result<Frames, Status> {
         let permit = Arc::clone(&self.routes.carried).try_acquire_owned();
         let permit = permit.map_err(|_| Status::resource_exhausted("too many tunnels"))?;
         let target = incoming.message().await?.map(|first| NodeId(first.target));
@@ -88,7 +84,7 @@ fn frames(
 }
 
 async fn copy(
-    mut frames: Streaming<RelayFrame>,
+    mut frames: Incoming<RelayFrame>,
     mut sink: impl AsyncWrite + Unpin,
     ended: CancellationToken,
 ) {

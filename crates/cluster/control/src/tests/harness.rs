@@ -230,7 +230,7 @@ impl Nodes {
         let fatal = FatalSwitch::default();
         let (events, received) = mpsc::channel(16);
         let parts = ControlParts {
-            partitions,
+            partitions: partitions.clone(),
             identity_file: identity_file.clone(),
             identity,
             guard,
@@ -243,13 +243,13 @@ impl Nodes {
             fatal: fatal.clone(),
         };
         let control = runtime.block_on(async {
-            let (control, services) = Box::pin(ControlPlane::start(parts)).await?;
+            let (control, handlers) = Box::pin(ControlPlane::start(parts)).await?;
             let listener = TcpListener::bind(&config.cluster_advertise).await.unwrap();
             magpie_task::spawn(magpie_rpc::serve(
                 listener.into(),
                 None,
-                services,
-                std::future::pending(),
+                partitions.serve(handlers),
+                Default::default(),
             ));
             Ok::<_, StartError>(control)
         })?;

@@ -8,10 +8,8 @@ use magpie_state::control::{ControlAnswer, ControlState, Member, MemberState};
 use magpie_state::{Incarnation, NodeId, NodeIncarnation};
 
 use super::harness::{Nodes, eventually};
-use crate::ControlPlane;
-use crate::proto::formation_client::FormationClient;
-use crate::proto::membership_client::MembershipClient;
-use crate::proto::{self, to_json};
+use crate::calls::to_json;
+use crate::{ControlPlane, proto};
 
 #[test]
 fn one_two_and_all_nodes_restart() {
@@ -108,8 +106,10 @@ async fn join(asked: &ControlPlane, newcomer: &Member) -> String {
     let request = proto::JoinRequest {
         member: to_json(newcomer).into(),
     };
-    let reply = FormationClient::new(channel).join(request).await;
-    reply.unwrap().into_inner().refused
+    magpie_rpc::call(channel, request, None)
+        .await
+        .unwrap()
+        .refused
 }
 
 /// Calls in the pause after a failed dial fail at once, and a takeover in one would not get what it is handed over.
@@ -124,8 +124,7 @@ fn a_node_that_lives_is_dialled_at_once() {
     let call = || {
         caller.block_on(async {
             let channel = channels.to(callee, Purpose::Snapshot);
-            let mut client = MembershipClient::new(channel);
-            client.ping(proto::PingRequest::default()).await
+            magpie_rpc::call(channel, proto::PingRequest::default(), None).await
         })
     };
     eventually(call, || call().ok());
@@ -222,14 +221,18 @@ fn members_refuse_a_clone_with_the_name_and_address_of_a_running_node() {
     };
     let replies = asked.block_on(async {
         let channel = Channels::new(identity, Directory::default()).stranger(&address);
-        let mut client = FormationClient::new(channel);
+        let judge = proto::JudgeRequest {
+            member: request.member.clone(),
+            previous_counter: newest.counter,
+            previous_nonce: newest.nonce,
+        };
         [
-            client.judge(request.clone()).await,
-            client.announce(request).await,
+            magpie_rpc::call(channel.clone(), judge, None).await,
+            magpie_rpc::call(channel, request, None).await,
         ]
     });
     for reply in replies {
-        let answer: ControlAnswer = proto::from_json(&reply.unwrap().get_ref().answer).unwrap();
+        let answer: ControlAnswer = crate::calls::from_json(&reply.unwrap().answer).unwrap();
         assert_eq!(answer, ControlAnswer::Fenced { newest });
     }
     assert!(!asked.state(|state| state.has_ended(original)));

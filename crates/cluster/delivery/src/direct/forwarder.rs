@@ -12,11 +12,14 @@ use magpie_control::{ControlGroup, ControlPlane, FilterChanges, Members};
 use magpie_partitions::interface::group_ids::CONTROL;
 use magpie_partitions::{Direct, DirectOutcome, Partitions, ShareTarget, TopicRoutes};
 use magpie_router::{Affinity, FilterMap, ShareRoute};
+use magpie_rpc::Peer;
 use magpie_state::control::ControlState;
 use magpie_state::{NodeId, NodeIncarnation, RuleSet};
 use smallvec::SmallVec;
+use tonic::{Request, Status};
 
 use crate::direct::link::{Links, Targets};
+use crate::proto;
 
 /// Counts a batch of messages outside the replicated class for the sinks that skip them.
 pub type CountSkipped = Arc<dyn Fn(&mut dyn Iterator<Item = (&TopicName, QoS)>) + Send + Sync>;
@@ -25,7 +28,7 @@ pub type CountSkipped = Arc<dyn Fn(&mut dyn Iterator<Item = (&TopicName, QoS)>) 
 #[derive(Clone)]
 pub struct Forwarder {
     pub(crate) node: NodeId,
-    partitions: Partitions,
+    pub(crate) partitions: Partitions,
     pub(crate) count_skipped: CountSkipped,
     control: ControlGroup,
     members: Members,
@@ -239,8 +242,13 @@ impl Forwarder {
     }
 
     /// Serves a node that waits for the retained messages on the link to it.
-    pub async fn flush_retained(&self, node: NodeId) {
-        self.links.flush_retained(node).await;
+    pub(crate) async fn serve_flush(
+        &self,
+        request: Request<proto::FlushRetainedRequest>,
+    ) -> Result<proto::FlushRetainedReply, Status> {
+        // A node makes one such call at a time, and cancels it on timeout.
+        self.links.flush_retained(Peer::of(&request)?.node).await;
+        Ok(proto::FlushRetainedReply {})
     }
 
     /// Follows the control state: updates the direct filters, and drops the links to nodes that are down or removed. Never returns.

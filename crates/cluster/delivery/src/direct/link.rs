@@ -2,9 +2,10 @@
 //!
 //! There is one link per pair of nodes and direction. Messages are numbered; the receiver accepts each number once and in order, and
 //! acknowledges it. Unacknowledged messages are resent when a broken link reconnects, so no QoS 1 or 2 message is lost or duplicated while
-//! both nodes are up. `sender` is the sending end, `services/links.rs` the receiving end.
+//! both nodes are up. `sender` is the sending end, `receiver` the receiving end.
 
-pub mod frame;
+mod frame;
+pub(crate) mod receiver;
 pub(crate) mod retained_flush;
 mod sender;
 
@@ -18,11 +19,10 @@ use magpie_partitions::{Direct, DirectOutcome, HybridClock};
 use magpie_rpc::Channels;
 use magpie_state::NodeId;
 use parking_lot::{Mutex, RwLock};
+use sender::{Burst, LinkQueue};
 use smallvec::SmallVec;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, debug_span};
-
-use sender::{Burst, LinkQueue};
 
 const LOG: &str = "magpie_cluster::direct::link";
 
@@ -165,7 +165,7 @@ impl Links {
 ///
 /// The span is disabled at the default log level, and is then dropped here, so it costs nothing per message. Events at info level and
 /// above must therefore name their peer themselves.
-pub fn spawn_link_task<T: Send + 'static>(
+fn spawn_link_task<T: Send + 'static>(
     peer: NodeId,
     task: impl Future<Output = T> + Send + 'static,
 ) {

@@ -13,9 +13,8 @@ use std::time::Duration;
 
 use magpie_codec::TopicFilter;
 use magpie_control::{ControlGroup, ControlPlane, Members};
-use magpie_partitions::{Config, Partitions, proto};
+use magpie_partitions::{Config, Partitions};
 use magpie_router::IN_ORDER;
-use magpie_rpc::{Channels, Purpose};
 use magpie_state::control::{ControlAnswer, ControlCommand, ControlState, RouteChange};
 use magpie_state::{NodeId, NodeIncarnation};
 use magpie_task::Backoff;
@@ -48,7 +47,6 @@ struct RouteAnnouncer {
     local: NodeIncarnation,
     control: ControlGroup,
     members: Members,
-    channels: Channels,
     config: Arc<Config>,
     table: Mutex<Table>,
     more: Notify,
@@ -93,7 +91,6 @@ impl Routes {
             local: partitions.local,
             control: plane.control.clone(),
             members: plane.members.clone(),
-            channels: partitions.channels.clone(),
             config: Arc::clone(&partitions.config),
             table: Mutex::default(),
             more: Notify::new(),
@@ -345,12 +342,10 @@ impl Routes {
                 .filter(|node| *node != ours)
                 .collect()
         });
-        let asked = others.into_iter().map(async |node| {
-            let channel = self.inner.channels.to(node, Purpose::Control);
-            let mut client = proto::links_client::LinksClient::new(channel);
-            // The caller's timeout bounds the wait for an unresponsive node.
-            let _ = client.applied(proto::AppliedRequest { index }).await;
-        });
+        let control = &self.inner.control;
+        let asked = others
+            .into_iter()
+            .map(|node| control.applied_on(node, index));
         futures::future::join_all(asked).await;
         self.inner.control.wait_applied(index).await;
     }

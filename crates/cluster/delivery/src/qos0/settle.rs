@@ -6,15 +6,15 @@
 
 use futures::future::{BoxFuture, join_all};
 use magpie_codec::TopicFilter;
-use magpie_partitions::proto::{self, SettleQos0Reply, SettleQos0Request};
+use magpie_partitions::Timeout;
 use magpie_partitions::query::partition_id;
-use magpie_rpc::Purpose;
-use magpie_state::{NodeId, PartitionId, partitions_of_any};
+use magpie_state::{PartitionId, partitions_of_any};
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::buffer::later_of;
 use super::{Qos0Buffers, settled};
+use crate::proto::{SettleQos0Reply, SettleQos0Request};
 
 impl Qos0Buffers {
     /// Waits until the messages that any node has buffered for these partitions are committed or
@@ -24,11 +24,9 @@ impl Qos0Buffers {
             if !self.is_in_use() {
                 return true;
             }
-            let request = &request_for(partitions);
-            let ask = |node| async move { self.ask(node, request.clone()).await.is_some() };
             let config = &self.partitions.config;
             let within = config.down_after + config.publish_deadline;
-            let settling = self.control.on_every_node(ask);
+            let settling = self.control.on_every_node(request_for(partitions));
             timeout(within, settling).await.is_ok()
         })
     }
@@ -138,21 +136,12 @@ impl Qos0Buffers {
 
     /// The reply of each reachable node that may have clients; `None` if it fails or is late.
     async fn ask_all(&self, request: &SettleQos0Request) -> Vec<Option<SettleQos0Reply>> {
-        let within = self.partitions.config.retained_wait();
+        let within = Timeout::Exact(self.partitions.config.retained_wait());
         let mut nodes = self.members.serving_others();
         nodes.push(self.partitions.local.node);
-        let ask = |node| timeout(within, self.ask(node, request.clone()));
+        let ask = |node| self.partitions.calls.node(node, request.clone(), within);
         let replies = join_all(nodes.into_iter().map(ask)).await;
-        replies.into_iter().map(|it| it.ok().flatten()).collect()
-    }
-
-    async fn ask(&self, node: NodeId, request: SettleQos0Request) -> Option<SettleQos0Reply> {
-        if node == self.partitions.local.node {
-            return self.serve_settle(request).await.ok();
-        }
-        let channel = self.partitions.channels.to(node, Purpose::Waiting);
-        let mut sessions = proto::sessions_client::SessionsClient::new(channel);
-        Some(sessions.settle_qos0(request).await.ok()?.into_inner())
+        replies.into_iter().map(Result::ok).collect()
     }
 }
 

@@ -6,18 +6,19 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use magpie_codec::TopicFilter;
-use magpie_control::{ControlGroup, Members};
+use magpie_control::Members;
 use magpie_failpoint::Size;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::index::{self, PartitionIndex};
-use magpie_partitions::interface::group_ids::group_of;
 use magpie_partitions::query::{
-    LARGE_BYTES_MIN, ReadContext, here_or_leader, no_replica, partition_id, topic_filters,
-    unavailable,
+    LARGE_BYTES_MIN, no_replica, partition_id, topic_filters, unavailable,
 };
-use magpie_partitions::{Error, proto};
+use magpie_partitions::{Error, Partitions};
+use magpie_rpc::CallError;
 use magpie_state::{LogMessage, NodeId, PartitionId, Position, Publish};
 use tonic::Status;
+
+use crate::proto;
 
 const LOG: &str = "magpie_cluster::queued::fetch";
 
@@ -102,8 +103,7 @@ impl Selection<'_> {
 /// Reads the queued messages of one partition.
 #[derive(Clone, Copy)]
 pub(crate) struct Reader<'a> {
-    pub(crate) context: ReadContext<'a>,
-    pub(crate) control: &'a ControlGroup,
+    pub(crate) partitions: &'a Partitions,
     pub(crate) members: &'a Members,
     pub(crate) partition: PartitionId,
 }
@@ -116,16 +116,9 @@ impl<'a> Reader<'a> {
 
     /// Like [`matching`](Self::matching), but asks each reachable replica only once.
     pub(crate) async fn matching_once(self, fetch: &Fetch) -> Result<Fetched, Error> {
-        self.context
-            .asking
-            .leaders
-            .outages
-            .check([self.partition])?;
-        let wanted = Selection::Matching(fetch);
-        match self.here(wanted).await {
-            Some(fetched) => Ok(fetched),
-            None => self.elsewhere(wanted).await.ok_or(UNAVAILABLE),
-        }
+        self.partitions.outages().check([self.partition])?;
+        let fetched = self.attempt(Selection::Matching(fetch)).await;
+        fetched.or(Err(UNAVAILABLE))
     }
 
     /// Reads the messages at a prefix of these ascending positions, about 1 MiB.
@@ -136,13 +129,22 @@ impl<'a> Reader<'a> {
     }
 
     async fn retrying(self, wanted: Selection<'_>) -> Result<Fetched, Error> {
-        let (here, elsewhere) = (|| self.here(wanted), || self.elsewhere(wanted));
-        here_or_leader(self.context, self.partition, here, elsewhere, UNAVAILABLE).await
+        let calls = &self.partitions.calls;
+        calls
+            .retry(self.partition, UNAVAILABLE, || self.attempt(wanted))
+            .await
+    }
+
+    async fn attempt(self, wanted: Selection<'_>) -> Result<Fetched, CallError> {
+        match self.here(wanted).await {
+            Some(fetched) => Ok(fetched),
+            None => self.elsewhere(wanted).await,
+        }
     }
 
     async fn here(self, wanted: Selection<'_>) -> Option<Fetched> {
         let partition = self.partition;
-        let index = self.context.asking.groups.index(partition)?;
+        let index = self.partitions.groups.index(partition)?;
         match wanted.read(&index).await {
             Ok(fetched) => Some(Fetched::new(partition, &fetched)),
             Err(error) => {
@@ -153,43 +155,41 @@ impl<'a> Reader<'a> {
     }
 
     /// Asks the leader, and then the other replicas. A replica serves only committed messages and reports how far it is, so it needs no leader.
-    async fn elsewhere(self, wanted: Selection<'_>) -> Option<Fetched> {
-        let (partition, asking) = (self.partition, self.context.asking);
-        let leader = asking.leaders.leader(group_of(partition));
-        let placed = self
-            .control
-            .state(|state| state.placement().get(&partition).cloned());
-        let mut nodes = placed.unwrap_or_default();
-        nodes.retain(|node| Some(*node) != leader);
-        self.members.put_slow_last(&mut nodes);
-        for node in leader.into_iter().chain(nodes) {
-            let fetched = tokio::select! {
+    async fn elsewhere(self, wanted: Selection<'_>) -> Result<Fetched, CallError> {
+        let mut cause = CallError::not_sent("no other replica is reachable");
+        for node in self.members.replicas_of(self.partition) {
+            tokio::select! {
                 biased;
-                () = self.until_unreachable(node) => None,
-                fetched = self.on_node(node, wanted) => fetched,
-            };
-            if fetched.is_some() {
-                return fetched;
+                () = self.until_unreachable(node) => {}
+                fetched = self.on_node(node, wanted) => match fetched {
+                    Ok(fetched) => return Ok(fetched),
+                    Err(error) => cause = error,
+                },
             }
         }
-        None
+        Err(cause)
     }
 
-    async fn on_node(self, node: NodeId, wanted: Selection<'_>) -> Option<Fetched> {
-        let (partition, context) = (self.partition, self.context);
+    async fn on_node(self, node: NodeId, wanted: Selection<'_>) -> Result<Fetched, CallError> {
+        let Partitions {
+            calls,
+            config,
+            large,
+            ..
+        } = self.partitions;
+        let partition = self.partition;
         let ask = |defers_large| {
             let request = wanted.request(partition, defers_large);
-            context.asking.node(node, request, context.deadline)
+            calls.node(node, request, config.publish_deadline)
         };
-        let (mut reply, mut _turn) = (ask(true).await?, None);
+        let mut reply = ask(true).await?;
+        let mut _turn = None;
         if reply.large_bytes > 0 {
-            _turn = Some(context.large.turn(reply.large_bytes).await);
+            _turn = Some(large.turn(reply.large_bytes).await);
             reply = ask(false).await?;
         }
-        let messages = context
-            .large
-            .decode(partition, &reply.positions, &reply.records)?;
-        Some(Fetched {
+        let messages = large.decode(partition, &reply.positions, &reply.records)?;
+        Ok(Fetched {
             items: items(partition, messages),
             upto: Position(reply.upto),
             lost: reply.lost,
@@ -204,10 +204,11 @@ impl<'a> Reader<'a> {
     }
 }
 
-magpie_partitions::query!(FetchRequest -> FetchReply: fetch, serve);
-
 /// Serves the request of a node that has no replica.
-async fn serve(groups: &Groups, request: proto::FetchRequest) -> Result<proto::FetchReply, Status> {
+pub(crate) async fn serve(
+    groups: &Groups,
+    request: proto::FetchRequest,
+) -> Result<proto::FetchReply, Status> {
     let partition = partition_id(request.partition)?;
     let index = groups.index(partition).ok_or_else(no_replica)?;
     let fetched = if request.positions.is_empty() {

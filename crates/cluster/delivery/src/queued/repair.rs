@@ -11,7 +11,6 @@ use magpie_metrics::{Gauge, Metric};
 use magpie_partitions::groups::Groups;
 use magpie_partitions::index::{LocalCopy, PartitionIndex};
 use magpie_partitions::leader_gauges::LeaderGauges;
-use magpie_partitions::proto;
 use magpie_partitions::query::{no_replica, partition_id, unavailable};
 use magpie_partitions::replica_task::Partition;
 use magpie_state::partition::PartitionCommand;
@@ -23,6 +22,7 @@ use super::eviction::{Eviction, Limit, by_topic};
 use super::retention::Retention;
 use super::sweep::sweep;
 use super::undelivered::UndeliveredQuery;
+use crate::proto;
 
 const LOG: &str = "magpie_cluster::queued::repair";
 
@@ -83,7 +83,8 @@ impl Retention {
         group: &Partition,
         wanted: &mut Vec<Position>,
     ) -> Vec<(Position, Bytes)> {
-        let (members, asking) = (group.members(), self.partitions.asking());
+        let members = group.members();
+        let calls = &self.partitions.calls;
         let reachable = self.members.reachable_others();
         let (mut copies, mut have_all_answered) = (Vec::new(), true);
         let mut absent = BTreeSet::new();
@@ -98,9 +99,10 @@ impl Retention {
                 partition: partition.0.into(),
                 positions: wanted.iter().map(|position| position.0).collect(),
             };
-            let reply = match node == asking.node || reachable.contains(&node) {
-                true => asking.node(node, request, ANSWER_WITHIN).await,
-                false => None,
+            let reply = if node == self.partitions.local.node || reachable.contains(&node) {
+                calls.node(node, request, ANSWER_WITHIN).await.ok()
+            } else {
+                None
             };
             let Some(reply) = reply.filter(|it| it.records.len() == wanted.len()) else {
                 have_all_answered &= !members.voters.contains(&node);
@@ -132,13 +134,7 @@ impl Retention {
         let partitions = self.control.settings().borrow().as_ref()?.partitions;
         // A voter lacks a message also if it has applied its deletion. And one that no session needs is no loss.
         group.catch_up().await.ok()?;
-        let query = UndeliveredQuery {
-            asking: self.partitions.asking(),
-            partitions,
-            awaits_reports: false,
-            known: None,
-            ignored: &[],
-        };
+        let query = UndeliveredQuery::new(&self.partitions);
         sweep(partition, group, index, &query, &mut None, usize::MAX).await?;
         let lost = index.kept_at(lost).await.ok()?;
         let positions: Vec<_> = lost.messages.iter().map(|it| it.position).collect();
@@ -180,10 +176,8 @@ fn requests(messages: Vec<(Position, u32)>) -> Vec<Vec<Position>> {
     requests
 }
 
-magpie_partitions::query!(QueuedCopiesRequest -> QueuedCopiesReply: queued_copies, serve);
-
 /// Serves the request of a damaged replica. A replica that lags answers too, because it may have the only intact copy.
-async fn serve(
+pub(crate) async fn serve(
     groups: &Groups,
     request: proto::QueuedCopiesRequest,
 ) -> Result<proto::QueuedCopiesReply, Status> {

@@ -222,11 +222,8 @@ impl Retention {
         let index = self.partitions.groups.index(partition)?;
         let partitions = self.control.settings().borrow().as_ref()?.partitions;
         let undelivered_query = UndeliveredQuery {
-            asking: self.partitions.asking(),
-            partitions,
-            awaits_reports: false,
             known: Some(&round.known),
-            ignored: &[],
+            ..UndeliveredQuery::new(&self.partitions)
         };
         let mut settled = {
             let settings = self.partitions.config.settings.get();

@@ -61,7 +61,7 @@ pub(super) async fn enforce_urgently(
     limit: u64,
     flagged: &mut FlaggedReaders,
 ) -> Option<()> {
-    let now = query.asking.groups.clock().earlier();
+    let now = query.partitions.clock.earlier();
     limit_bytes(evictor, index, query, None, limit, now, Some(flagged)).await
 }
 

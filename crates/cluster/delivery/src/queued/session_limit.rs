@@ -54,14 +54,12 @@ impl Retention {
     ) -> Option<()> {
         let settings = self.partitions.config.settings.get();
         let limit = settings.session_bytes_max.as_u64();
-        let partitions = self.control.settings().borrow().as_ref()?.partitions;
         if settings.is_provisional || group.with_state(|state| state.sessions().stored_count() == 0)
         {
             return Some(());
         }
         let size_query = SessionSizeQuery {
-            asking: self.partitions.asking(),
-            partitions,
+            partitions: &self.partitions,
         };
         let inputs = Inputs {
             limit,

@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use magpie_codec::TopicFilter;
+use magpie_partitions::Partitions;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::index::{Cut, PartitionIndex, QueueSize, WaitingFor};
-use magpie_partitions::proto;
-use magpie_partitions::proto::weigh_request::Measure;
-use magpie_partitions::query::{
-    QueryContext, no_replica, partition_id, topic_filters, unavailable,
-};
+use magpie_partitions::query::{no_replica, partition_id, topic_filters, unavailable};
 use magpie_state::partition::StoredSession;
 use magpie_state::{PartitionId, Position, partition_of};
 use tonic::Status;
+
+use crate::proto;
+use crate::proto::weigh_request::Measure;
 
 /// The timeout of one query.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
@@ -28,9 +28,7 @@ const WITHIN_BYTES_MAX: usize = 256 << 10;
 
 /// Queries the partitions for the size of a session's queue.
 pub(crate) struct SessionSizeQuery<'a> {
-    pub(crate) asking: QueryContext<'a>,
-    /// The cluster's partition count.
-    pub(crate) partitions: u16,
+    pub(crate) partitions: &'a Partitions,
 }
 
 /// The messages that a session must lose: the cut position in each partition, and their total size.
@@ -96,23 +94,25 @@ fn starts(queues: &Queues) -> impl Iterator<Item = Position> {
 impl SessionSizeQuery<'_> {
     /// The messages in each partition.
     pub(crate) async fn held(&self) -> Vec<Held> {
-        let sizes = (0..self.partitions)
-            .map(PartitionId)
-            .map(async |partition| {
-                if let Some(index) = self.asking.groups.index(partition) {
-                    return held_in(&index);
-                }
-                let question = proto::WeighRequest {
-                    partition: partition.0.into(),
-                    ..Default::default()
-                };
-                let reply = self.asking.leader(partition, question, ANSWER_WITHIN).await;
-                let reply = reply.unwrap_or_default();
-                Held {
-                    bytes: reply.held_bytes.unwrap_or(u64::MAX),
-                    newest: reply.newest.map(Position),
-                }
-            });
+        let sizes = self.partitions.all().map(async |partition| {
+            if let Some(index) = self.partitions.groups.index(partition) {
+                return held_in(&index);
+            }
+            let question = proto::WeighRequest {
+                partition: partition.0.into(),
+                ..Default::default()
+            };
+            let reply = self
+                .partitions
+                .calls
+                .leader(partition, question, ANSWER_WITHIN)
+                .await;
+            let reply = reply.unwrap_or_default();
+            Held {
+                bytes: reply.held_bytes.unwrap_or(u64::MAX),
+                newest: reply.newest.map(Position),
+            }
+        });
         join_all(Vec::from_iter(sizes)).await
     }
 
@@ -126,10 +126,13 @@ impl SessionSizeQuery<'_> {
         limit: u64,
         within: &mut WithinLimit,
     ) -> Option<Excess> {
-        let all = (0..self.partitions).map(PartitionId);
+        let all = self.partitions.all();
         let questions: Vec<_> = all
             .filter_map(|partition| {
-                Some((partition, queue_in(session, partition, self.partitions)?))
+                Some((
+                    partition,
+                    queue_in(session, partition, self.partitions.count())?,
+                ))
             })
             .collect();
         let sizes = questions
@@ -189,7 +192,7 @@ impl SessionSizeQuery<'_> {
         measure: Measure,
         bytes: u64,
     ) -> Option<Cut> {
-        if let Some(index) = self.asking.groups.index(partition) {
+        if let Some(index) = self.partitions.groups.index(partition) {
             return weigh(&index, of, measure, bytes).await.ok();
         }
         let question = proto::WeighRequest {
@@ -205,8 +208,11 @@ impl SessionSizeQuery<'_> {
             measure: measure.into(),
             bytes,
         };
-        let reply = self.asking.leader(partition, question, ANSWER_WITHIN);
-        let reply = reply.await?;
+        let reply = self
+            .partitions
+            .calls
+            .leader(partition, question, ANSWER_WITHIN);
+        let reply = reply.await.ok()?;
         Some(Cut {
             upto: Position(reply.upto),
             weight: QueueSize {
@@ -278,10 +284,11 @@ async fn weigh(
     })
 }
 
-magpie_partitions::query!(batched WeighRequest -> WeighReply: weigh, serve);
-
 /// Serves the query of a node that has no replica.
-async fn serve(groups: &Groups, request: proto::WeighRequest) -> Result<proto::WeighReply, Status> {
+pub(crate) async fn serve(
+    groups: &Groups,
+    request: proto::WeighRequest,
+) -> Result<proto::WeighReply, Status> {
     let partition = partition_id(request.partition)?;
     let measure = request.measure();
     let index = groups.index(partition).ok_or_else(no_replica)?;

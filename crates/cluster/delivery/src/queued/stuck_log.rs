@@ -46,7 +46,7 @@ impl StuckLog {
         query: &UndeliveredQuery<'_>,
         round_every: Duration,
     ) {
-        let unavailable = query.asking.leaders.outages.list();
+        let unavailable = query.partitions.outages().list();
         if !unavailable.is_empty() {
             let query = UndeliveredQuery {
                 ignored: &unavailable,

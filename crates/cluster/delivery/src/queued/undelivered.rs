@@ -4,7 +4,7 @@
 //! A partition is asked only about the topics that the summary of its filters matches (ADR 96).
 
 mod known;
-mod serve;
+pub(crate) mod serve;
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -12,8 +12,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use magpie_codec::TopicName;
 use magpie_failpoint::Size;
-use magpie_partitions::proto;
-use magpie_partitions::query::QueryContext;
+use magpie_partitions::Partitions;
 use magpie_raft::RaftGroup;
 use magpie_state::partition::{FilterSummary, HashedTopic, PartitionState};
 use magpie_state::{PartitionId, Position};
@@ -21,6 +20,7 @@ use magpie_state::{PartitionId, Position};
 pub use self::known::KnownSessions;
 use self::known::summary_of;
 use super::claims::Claims;
+use crate::proto;
 
 /// The topics that are matched against the share groups before other tasks may run.
 const SHARE_STEP: Size<usize> = Size::new(128, "trim", 2);
@@ -37,9 +37,7 @@ const NOBODY: u64 = u64::MAX;
 #[derive(Clone, Copy)]
 pub struct UndeliveredQuery<'a> {
     /// Sends the queries to the partitions of the sessions.
-    pub asking: QueryContext<'a>,
-    /// The cluster's partition count.
-    pub partitions: u16,
+    pub partitions: &'a Partitions,
     /// Whether the query fails while a node has yet to report how far its clients have acknowledged the messages.
     pub awaits_reports: bool,
     /// Spares queries to a caller that asks about one partition repeatedly.
@@ -138,7 +136,16 @@ impl Undelivered {
     }
 }
 
-impl UndeliveredQuery<'_> {
+impl<'a> UndeliveredQuery<'a> {
+    /// A query that asks every partition, and awaits no report.
+    pub const fn new(partitions: &'a Partitions) -> Self {
+        Self {
+            partitions,
+            awaits_reports: false,
+            known: None,
+            ignored: &[],
+        }
+    }
     /// Queries all partition leaders for the holders of each topic. Returns `None` if one did not
     /// respond.
     pub(super) async fn claims(
@@ -232,7 +239,7 @@ impl UndeliveredQuery<'_> {
 
     /// The partitions whose sessions may need a message up to `last`.
     fn concerned(&self, group: &RaftGroup<PartitionState>, last: Option<Position>) -> Vec<u16> {
-        let mut asked = Vec::from_iter(0..self.partitions);
+        let mut asked = Vec::from_iter(0..self.partitions.count());
         asked.retain(|it| !self.ignored.contains(&PartitionId(*it)));
         // A share group assigns old messages to new sessions.
         if let Some((known, last)) = self.known.zip(last)
@@ -286,7 +293,7 @@ impl UndeliveredQuery<'_> {
     /// Fails if one of the `partitions` is unavailable. The others would search their sessions in vain.
     fn check_outages(&self, partitions: &[u16]) -> Option<()> {
         let partitions = partitions.iter().copied().map(PartitionId);
-        self.asking.leaders.outages.check(partitions).ok()
+        self.partitions.outages().check(partitions).ok()
     }
 
     /// Sends one request to the leader of the partition `sessions`.
@@ -300,9 +307,11 @@ impl UndeliveredQuery<'_> {
         let count = request.topics.len();
         magpie_metrics::RETENTION_QUERY_TOPICS_TOTAL.increment(count as u64);
         let reply = self
-            .asking
+            .partitions
+            .calls
             .leader(PartitionId(sessions), request, ANSWER_WITHIN)
-            .await?;
+            .await
+            .ok()?;
         if reply.is_pending || reply.above.len() != count {
             return None;
         }

@@ -10,13 +10,16 @@ use magpie_codec::{TopicFilter, TopicName};
 use magpie_failpoint::Size;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::query::{
-    LARGE_BYTES_MIN, LargeReads, ReadContext, here_or_leader, partition_id, topic_filters,
+    LARGE_BYTES_MIN, LOCAL_WITHIN, LargeReads, partition_id, topic_filters,
 };
 use magpie_partitions::replica_task::Partition;
-use magpie_partitions::{Error, Later, proto};
+use magpie_partitions::{Error, Later, Partitions};
+use magpie_rpc::CallError;
 use magpie_state::partition::{PartitionState, Retained};
 use magpie_state::{LogMessage, PartitionId, Position, Publish, Reach};
 use tonic::Status;
+
+use crate::proto;
 
 /// Maximum number of messages in a page.
 const PAGE_MESSAGES: Size<usize> = Size::new(256, "retained page", 1);
@@ -24,8 +27,6 @@ const PAGE_MESSAGES: Size<usize> = Size::new(256, "retained page", 1);
 const EXAMINED_MAX: Size<usize> = Size::new(4096, "retained page", 2);
 /// A page also ends with the message that reaches this size.
 const PAGE_BYTES: usize = 1 << 20;
-/// How long the local replica gets to apply the index before the leader is asked.
-const LOCAL_WITHIN: Duration = Duration::from_millis(200);
 /// How long the leader gets to apply the index and respond.
 const APPLIED_WITHIN: Duration = Duration::from_secs(2);
 /// Filters of more bytes than this are not sent to the leader to be tested.
@@ -55,23 +56,18 @@ pub struct RetainedPage {
 
 /// Reads a page from the replica on this node, or from the leader if that replica lags or there is none.
 pub(crate) async fn read_page(
-    context: ReadContext<'_>,
+    partitions: &Partitions,
     partition: PartitionId,
     filter: &TopicFilter,
     at_least: u64,
     after: Option<&TopicName>,
 ) -> Result<RetainedPage, Error> {
-    let asking = context.asking;
-    let here = || {
-        read(
-            asking.groups,
-            partition,
-            filter,
-            at_least,
-            after,
-            LOCAL_WITHIN,
-        )
-    };
+    let Partitions {
+        calls,
+        groups,
+        large,
+        ..
+    } = partitions;
     let ask = |defers_large| {
         let question = proto::RetainedRequest {
             partition: u32::from(partition.0),
@@ -81,31 +77,34 @@ pub(crate) async fn read_page(
             defers_large,
             tested: Vec::new(),
         };
-        asking.leader(partition, question, APPLIED_WITHIN)
+        calls.leader(partition, question, APPLIED_WITHIN)
     };
-    let leader = || async {
-        let (mut reply, mut _turn) = (ask(true).await?, None);
+    let attempt = || async {
+        if let Some(page) = read(groups, partition, filter, at_least, after, LOCAL_WITHIN).await {
+            return Ok(page);
+        }
+        let mut reply = ask(true).await?;
+        let mut _turn = None;
         if reply.large_bytes > 0 {
-            _turn = Some(context.large.turn(reply.large_bytes).await);
+            _turn = Some(large.turn(reply.large_bytes).await);
             reply = ask(false).await?;
         }
-        Page::from_reply(partition, reply, context.large)
+        Page::from_reply(partition, reply, large)
     };
     let late = Error::NotProposed("reading a partition's retained messages timed out");
-    let page = here_or_leader(context, partition, here, leader, late).await?;
-    asking.groups.await_time().await;
-    Ok(page.into_items(partition, asking.groups.clock().later()))
+    let page = calls.retry(partition, late, attempt).await?;
+    groups.await_time().await;
+    Ok(page.into_items(partition, groups.clock().later()))
 }
 
 /// See [`Retained::has_none`](super::Retained::has_none).
 pub(crate) async fn has_none(
-    context: ReadContext<'_>,
+    partitions: &Partitions,
     partition: PartitionId,
     filters: &[&TopicFilter],
     at_least: u64,
 ) -> Vec<bool> {
-    let asking = context.asking;
-    let local = asking.groups.partition(partition);
+    let local = partitions.groups.partition(partition);
     if let Some(group) = local.filter(|it| it.applied() >= at_least) {
         return test(&group, filters.iter().copied());
     }
@@ -120,8 +119,11 @@ pub(crate) async fn has_none(
         tested: texts().map(str::to_owned).collect(),
         ..Default::default()
     };
-    let reply = Box::pin(asking.leader(partition, request, APPLIED_WITHIN)).await;
-    let results = reply.map(|it| it.has_none);
+    let reply = partitions
+        .calls
+        .leader(partition, request, APPLIED_WITHIN)
+        .await;
+    let results = reply.ok().map(|it| it.has_none);
     results
         .filter(|it| it.len() == filters.len())
         .unwrap_or_default()
@@ -131,10 +133,8 @@ fn test<'a>(group: &Partition, filters: impl Iterator<Item = &'a TopicFilter>) -
     group.with_state(|state| filters.map(|it| state.retained().has_none(it)).collect())
 }
 
-magpie_partitions::query!(RetainedRequest -> RetainedReply: retained, serve);
-
 /// Serves another node's request from the local replica.
-async fn serve(
+pub(crate) async fn serve(
     groups: &Groups,
     request: proto::RetainedRequest,
 ) -> Result<proto::RetainedReply, Status> {
@@ -296,13 +296,11 @@ impl Page {
         partition: PartitionId,
         reply: proto::RetainedReply,
         large: &LargeReads,
-    ) -> Option<Self> {
-        Some(Self {
+    ) -> Result<Self, CallError> {
+        let next = reply.next.map(TopicName::try_from).transpose();
+        Ok(Self {
             messages: large.decode(partition, &reply.positions, &reply.records)?,
-            next: match reply.next {
-                None => None,
-                Some(topic) => Some(TopicName::try_from(topic).ok()?),
-            },
+            next: next.map_err(|_| CallError::Failed(Status::internal("not a topic name")))?,
         })
     }
 }

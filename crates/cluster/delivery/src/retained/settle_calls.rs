@@ -8,14 +8,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use magpie_codec::TopicFilter;
-use magpie_partitions::{Partitions, proto};
-use magpie_rpc::Channels;
+use magpie_partitions::{Calls, Partitions, Timeout};
+use magpie_rpc::{Rounds, Waiter, reply_to_all};
 use magpie_state::{NodeId, PartitionId};
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout, timeout_at};
-use tonic::Request;
+use tokio::time::timeout;
 
-use crate::direct::rounds::Rounds;
+use crate::proto::SettleRetainedRequest;
 
 /// The most requests that share a call, and the most filter bytes of each.
 const SHARED_MAX: usize = 256;
@@ -26,35 +24,27 @@ const SHARED_PART: u32 = 4;
 /// For each partition that was asked about, a log index that includes the node's matching messages.
 pub(crate) type Indexes = Arc<BTreeMap<PartitionId, u64>>;
 
-struct Question {
-    partitions: Vec<PartitionId>,
-    filters: Vec<TopicFilter>,
-    answer: oneshot::Sender<Indexes>,
-}
-
 pub(crate) struct SettleCalls {
-    channels: Channels,
+    calls: Calls,
     within: Duration,
-    rounds: Rounds<Question>,
+    rounds: Rounds<NodeId, SettleRetainedRequest, Indexes>,
 }
 
 impl SettleCalls {
     pub(crate) fn new(partitions: &Partitions) -> Self {
-        let (channels, stop) = (partitions.channels.clone(), partitions.stop.clone());
         let within = partitions.config.retained_wait();
-        let shared = channels.clone();
-        let rounds = Rounds::new(SHARED_MAX, stop, move |node, questions| {
-            Box::pin(call_for_all(
-                shared.clone(),
-                node,
-                within / SHARED_PART,
-                questions,
-            ))
-        });
+        let calls = partitions.calls.clone();
         Self {
-            channels,
+            calls: calls.clone(),
             within,
-            rounds,
+            rounds: Rounds::new(SHARED_MAX, move |node, waiters| {
+                Box::pin(call_for_all(
+                    calls.clone(),
+                    node,
+                    within / SHARED_PART,
+                    waiters,
+                ))
+            }),
         }
     }
 
@@ -65,82 +55,56 @@ impl SettleCalls {
         partitions: &[PartitionId],
         filters: &[TopicFilter],
     ) -> Vec<Option<Indexes>> {
-        let began = Instant::now();
-        let bytes: usize = filters.iter().map(|it| it.as_str().len()).sum();
-        let share = async |queue: mpsc::Sender<Question>| {
-            let (answer, answered) = oneshot::channel();
-            let (partitions, filters) = (partitions.to_vec(), filters.to_vec());
-            queue
-                .send(Question {
-                    partitions,
-                    filters,
-                    answer,
-                })
-                .await
-                .ok()?;
-            answered.await.ok()
+        let request = || SettleRetainedRequest {
+            partitions: partitions.iter().map(|it| u32::from(it.0)).collect(),
+            filters: filters.iter().map(|it| it.as_str().to_owned()).collect(),
         };
-        let asking = nodes
-            .iter()
-            .zip(self.rounds.queues(nodes))
-            .map(async |(node, queue)| {
-                if bytes <= SHARED_BYTES_MAX
-                    && let Ok(Some(indexes)) =
-                        timeout_at(began + self.within / SHARED_PART, share(queue)).await
-                {
+        let bytes: usize = filters.iter().map(|it| it.as_str().len()).sum();
+        let asking = nodes.iter().map(async |node| {
+            if bytes <= SHARED_BYTES_MAX {
+                let shared = self.rounds.ask(*node, request());
+                if let Ok(Some(indexes)) = timeout(self.within / SHARED_PART, shared).await {
                     return Some(indexes);
                 }
-                Box::pin(call(
-                    &self.channels,
-                    *node,
-                    self.within,
-                    partitions,
-                    filters,
-                ))
-                .await
-            });
+            }
+            call(&self.calls, *node, self.within, request()).await
+        });
         join_all(asking).await
     }
 }
 
 async fn call_for_all(
-    channels: Channels,
+    calls: Calls,
     node: NodeId,
     within: Duration,
-    mut questions: Vec<Question>,
+    mut waiters: Vec<Waiter<SettleRetainedRequest, Indexes>>,
 ) {
-    questions.retain(|it| !it.answer.is_closed());
-    let (mut partitions, mut filters) = (Vec::new(), Vec::new());
-    for question in &mut questions {
-        partitions.append(&mut question.partitions);
-        filters.append(&mut question.filters);
+    let mut all = SettleRetainedRequest::default();
+    for (request, _) in &mut waiters {
+        all.partitions.append(&mut request.partitions);
+        all.filters.append(&mut request.filters);
     }
-    partitions.sort_unstable();
-    partitions.dedup();
-    filters.sort_unstable();
-    filters.dedup();
-    if let Some(indexes) = call(&channels, node, within, &partitions, &filters).await {
-        for question in questions {
-            // The caller may have timed out.
-            let _ = question.answer.send(Arc::clone(&indexes));
-        }
+    all.partitions.sort_unstable();
+    all.partitions.dedup();
+    all.filters.sort_unstable();
+    all.filters.dedup();
+    if let Some(indexes) = call(&calls, node, within, all).await {
+        reply_to_all(waiters, &indexes);
     }
 }
 
 async fn call(
-    channels: &Channels,
+    calls: &Calls,
     node: NodeId,
     within: Duration,
-    partitions: &[PartitionId],
-    filters: &[TopicFilter],
+    request: SettleRetainedRequest,
 ) -> Option<Indexes> {
-    let mut client = proto::links_client::LinksClient::new(channels.forwarding(node));
-    let mut request = Request::new(proto::SettleRetainedRequest {
-        partitions: partitions.iter().map(|it| u32::from(it.0)).collect(),
-        filters: filters.iter().map(|it| it.as_str().to_owned()).collect(),
-    });
-    request.set_timeout(within);
-    let reply = timeout(within, client.settle_retained(request)).await;
-    let indexes = reply.ok()?.ok()?.into_inner().indexes;
-    Some(Arc::new(partitions.iter().copied().zip(indexes).collect()))
+    let partitions = Vec::from_iter(request.partitions.iter().map(|it| PartitionId(*it as u16)));
+    let reply = calls
+        .node(node, request, Timeout::Exact(within))
+        .await
+        .ok()?;
+    Some(Arc::new(
+        partitions.into_iter().zip(reply.indexes).collect(),
+    ))
 }

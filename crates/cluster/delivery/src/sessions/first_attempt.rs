@@ -1,16 +1,13 @@
 //! Asks a partition whether it already has a message that its publisher may be retrying. Such a retry must not be refused (P1).
 
-use std::time::Duration;
-
 use magpie_codec::{PacketId, Text};
 use magpie_partitions::groups::Groups;
-use magpie_partitions::query::{here_or_leader, partition_id, replica, unavailable};
-use magpie_partitions::{Error, Partitions, proto};
+use magpie_partitions::query::{partition_id, replica, unavailable};
+use magpie_partitions::{Error, Partitions};
 use magpie_state::{ClientId, Dedup, Epoch, PartitionId, Position, PublishKey};
 use tonic::Status;
 
-/// How long the local replica gets to catch up before the leader is asked.
-const LOCAL_WITHIN: Duration = Duration::from_millis(200);
+use crate::proto;
 
 /// The marks by which a partition recognizes a retry.
 #[derive(Debug, Clone)]
@@ -30,8 +27,7 @@ pub(crate) async fn find(
     partitions: &Partitions,
     retry: &Retry,
 ) -> Result<Option<Position>, Error> {
-    let context = partitions.reading();
-    let too_late = Error::NotProposed("the topic's partition has no leader with a quorum");
+    let too_late = "the topic's partition has no leader with a quorum";
     let at_least = partitions.read_index(retry.partition).await?;
     let request = proto::FirstAttemptRequest {
         partition: retry.partition.0.into(),
@@ -46,17 +42,15 @@ pub(crate) async fn find(
             .unwrap_or_default(),
         key_content: retry.key.map_or(0, |it| it.content),
     };
-    let asking = context.asking;
-    let here = || asking.node(asking.node, request.clone(), LOCAL_WITHIN);
-    let leader = || asking.leader(retry.partition, request.clone(), context.deadline);
-    let reply = here_or_leader(context, retry.partition, here, leader, too_late).await?;
-    Ok(reply.position.map(Position))
+    let within = partitions.config.publish_deadline;
+    let reply = partitions
+        .calls
+        .until_replica(retry.partition, request, within, too_late);
+    Ok(reply.await?.position.map(Position))
 }
 
-magpie_partitions::query!(FirstAttemptRequest -> FirstAttemptReply: first_attempt, serve);
-
 /// The caller bounds the wait.
-async fn serve(
+pub(crate) async fn serve(
     groups: &Groups,
     request: proto::FirstAttemptRequest,
 ) -> Result<proto::FirstAttemptReply, Status> {

@@ -25,15 +25,14 @@ use magpie_partitions::{proto, query};
 use magpie_state::partition::{AppendAnswer, OutboxBatch, PartitionAnswer, PartitionCommand};
 use magpie_state::{Epoch, NodeId, NodeIncarnation, PartitionId, Publish, Record};
 use magpie_task::Backoff;
+pub use pause::OutboxPause;
+pub use progress::OutboxProgress;
 use tokio::task::JoinSet;
+use wills::WillFilter;
+pub use wills::{DueWill, WillCheck, WillFate};
 
 use super::Sessions;
 use crate::tail::barrier::TailBarrier;
-use wills::WillFilter;
-
-pub use pause::OutboxPause;
-pub use progress::OutboxProgress;
-pub use wills::{DueWill, WillCheck, WillFate};
 
 const LOG: &str = "magpie_cluster::sessions::outbox";
 
@@ -43,8 +42,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 const BATCHES_MAX: usize = 48;
 /// A round also ends with the batch that reaches this size.
 const BYTES_MAX: usize = 1 << 20;
-/// Timeout for opening a call, after which it is retried.
-const OPEN_WITHIN: Duration = Duration::from_secs(3);
 
 /// The dependencies of the outbox tasks.
 pub(super) struct OutboxParts {
@@ -294,8 +291,6 @@ impl Outbox {
         batches: &[proto::AppendBatch],
         confirmed: &mut Confirmed,
     ) -> Result<(), SendError> {
-        let channel = self.parts.sessions.partitions.channels.forwarding(leader);
-        let mut client = proto::partitions_client::PartitionsClient::new(channel);
         // The first message only names both partitions. Real batches are numbered from 1.
         let hello = proto::AppendBatch {
             partition: u32::from(self.target.0),
@@ -305,16 +300,9 @@ impl Outbox {
         let sent: Vec<_> = std::iter::once(hello)
             .chain(batches.iter().cloned())
             .collect();
-        let call = client.append(tokio_stream::iter(sent));
-        let opening = tokio::time::timeout(OPEN_WITHIN, call);
-        let (leaders, target) = (
-            &self.parts.sessions.partitions.leaders,
-            group_of(self.target),
-        );
-        let mut answers = match leaders.while_led_by(target, leader, opening).await {
-            Some(Ok(Ok(response))) => response.into_inner(),
-            _ => return Err(SendError::Broken),
-        };
+        let calls = &self.parts.sessions.partitions.calls;
+        let opening = calls.open(self.target, leader, tokio_stream::iter(sent));
+        let mut answers = opening.await.map_err(|_| SendError::Broken)?;
         for batch in batches {
             let answer = self.committed(leader, answers.message()).await;
             let Some(Ok(Some(reply))) = answer else {

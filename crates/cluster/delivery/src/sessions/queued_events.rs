@@ -11,15 +11,16 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 use magpie_codec::TopicName;
+use magpie_partitions::Partitions;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::query::{partition_id, unavailable};
 use magpie_partitions::replica_task::{Partition, rounds};
-use magpie_partitions::{Partitions, proto};
 use magpie_state::partition::{PartitionCommand, PartitionState, QueuedMessage};
 use magpie_state::{PartitionId, Position};
 use tokio::time::Instant;
 use tonic::Status;
 
+use crate::proto;
 use crate::tail::{Entry, Feeds, Read, Reader};
 
 /// Interval between two rounds of reports.
@@ -143,7 +144,7 @@ async fn report(
     topics: &Topics,
     late: bool,
 ) -> BTreeSet<PartitionId> {
-    let asking = partitions.asking();
+    let calls = &partitions.calls;
     let topics: Vec<_> = topics.iter().collect();
     let mut failed = BTreeSet::new();
     let mut rest = &topics[..];
@@ -166,19 +167,20 @@ async fn report(
                     .collect(),
                 positions: some.iter().map(|(_, position)| position.0).collect(),
             };
-            asking.leader(PartitionId(sessions), request, ANSWER_WITHIN)
+            calls.leader(PartitionId(sessions), request, ANSWER_WITHIN)
         });
         let replies = futures::future::join_all(replies).await;
         let replies = partitions.all().zip(replies);
-        failed.extend(replies.filter(|it| it.1.is_none()).map(|it| it.0));
+        failed.extend(replies.filter(|it| it.1.is_err()).map(|it| it.0));
     }
     failed
 }
 
-magpie_partitions::query!(AwaitRequest -> AwaitReply: r#await, serve);
-
 /// Finds the sessions for which the reported messages are queued, in a partition that this node leads, and proposes their events.
-async fn serve(groups: &Groups, request: proto::AwaitRequest) -> Result<proto::AwaitReply, Status> {
+pub(crate) async fn serve(
+    groups: &Groups,
+    request: proto::AwaitRequest,
+) -> Result<proto::AwaitReply, Status> {
     let sessions = partition_id(request.sessions)?;
     let partition = partition_id(request.partition)?;
     if request.topics.len() > TOPICS_MAX || request.topics.len() != request.positions.len() {

@@ -46,24 +46,24 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use detaching::Detaching;
 use magpie_codec::Text;
 use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_failpoint::fail_point;
 use magpie_partitions::stream::{Done, Stream};
-use magpie_partitions::{Attach, Attached, Detach, Error, Event, Handover, Partitions, proto};
-use magpie_rpc::{MESSAGE_BYTES_MAX, Purpose};
+use magpie_partitions::{Attach, Attached, Detach, Error, Event, Handover, Partitions, Timeout};
 use magpie_state::partition::Superseded;
 use magpie_state::{
     ClientId, CloseKind, Epoch, NodeIncarnation, PartitionId, Record, SessionProgress,
 };
 use magpie_task::{Backoff, OpaqueArc};
+use pending::{Attaching, Pending};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
-use tonic::{Request, Status};
+use tonic::Status;
 
+use crate::proto;
 use crate::sessions::outbox::OutboxProgress;
-use detaching::Detaching;
-use pending::{Attaching, Pending};
 
 /// How long a CONNACK waits for the previous node to confirm, beyond the cluster's latency.
 const CONFIRM_WITHIN: Duration = Duration::from_millis(500);
@@ -425,25 +425,15 @@ impl Takeover {
         if holder == self.inner.partitions.local {
             return self.end_held(client, epoch, fenced).await;
         }
-        let channel = self
-            .inner
-            .partitions
-            .channels
-            .to(holder.node, Purpose::Waiting);
-        let mut client_of_peer = proto::sessions_client::SessionsClient::new(channel)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX);
         let request = proto::SupersedeRequest {
             client: client.to_string(),
             epoch: epoch.0,
             fenced,
             incarnation: Some(holder.incarnation.counter),
         };
-        let mut request = Request::new(request);
-        request.set_timeout(CLOSE_WITHIN);
-        match client_of_peer.supersede(request).await {
-            Ok(reply) => SupersedeResult::from(reply.into_inner()),
-            Err(_) => SupersedeResult::default(),
-        }
+        let calls = &self.inner.partitions.calls;
+        let reply = calls.node(holder.node, request, Timeout::Exact(CLOSE_WITHIN));
+        reply.await.map(SupersedeResult::from).unwrap_or_default()
     }
 
     /// The previous node's side of a takeover: closes its connections of `client` below `epoch`. If `fenced`, it also lowers the fences.
@@ -572,10 +562,11 @@ fn taken_over() -> Error {
 
 impl Takeover {
     /// Serves a Supersede from a node that has attached a client whose previous connection is on this node.
-    pub async fn supersede(
+    pub(crate) async fn serve_supersede(
         &self,
         request: proto::SupersedeRequest,
     ) -> Result<proto::SupersedeReply, Status> {
+        self.inner.partitions.check_formed()?;
         let proto::SupersedeRequest {
             client,
             epoch,

@@ -1,18 +1,15 @@
 //! Finds the Packet Identifiers of a client's QoS 2 publishes that await PUBREL. Each is stored in the partition of its message's topic, so
 //! all partitions are read.
 
-use std::time::Duration;
-
 use futures::future::try_join_all;
 use magpie_codec::{PacketId, Text};
 use magpie_partitions::groups::Groups;
-use magpie_partitions::query::{here_or_leader, partition_id, replica, unavailable};
-use magpie_partitions::{Error, Partitions, proto};
+use magpie_partitions::query::{partition_id, replica, unavailable};
+use magpie_partitions::{Error, Partitions};
 use magpie_state::{ClientId, PartitionId};
 use tonic::Status;
 
-/// How long the local replica gets to catch up before the leader is asked.
-const LOCAL_WITHIN: Duration = Duration::from_millis(200);
+use crate::proto;
 
 /// Reads all partitions linearizably.
 pub(crate) async fn read(
@@ -36,23 +33,22 @@ async fn read_one(
     partition: PartitionId,
     client: &ClientId,
 ) -> Result<proto::UnreleasedReply, Error> {
-    let (context, asking) = (partitions.reading(), partitions.asking());
-    let too_late = Error::NotProposed("a partition has no leader with a quorum");
+    let too_late = "a partition has no leader with a quorum";
     let at_least = partitions.read_index(partition).await?;
     let request = proto::UnreleasedRequest {
         partition: u32::from(partition.0),
         at_least,
         client: client.to_string(),
     };
-    let here = || asking.node(asking.node, request.clone(), LOCAL_WITHIN);
-    let leader = || asking.leader(partition, request.clone(), context.deadline);
-    here_or_leader(context, partition, here, leader, too_late).await
+    let within = partitions.config.publish_deadline;
+    partitions
+        .calls
+        .until_replica(partition, request, within, too_late)
+        .await
 }
 
-magpie_partitions::query!(UnreleasedRequest -> UnreleasedReply: unreleased, serve);
-
 /// The caller bounds the wait.
-async fn serve(
+pub(crate) async fn serve(
     groups: &Groups,
     request: proto::UnreleasedRequest,
 ) -> Result<proto::UnreleasedReply, Status> {

@@ -4,23 +4,25 @@
 //! [`serve_assignments`]. Assignments name positions only; the messages come from the node's cache of the log, or are fetched.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use magpie_codec::{QoS, TopicFilter};
 use magpie_failpoint::Size;
 use magpie_partitions::interface::group_ids::group_of;
+use magpie_partitions::query::{partition_id, replica};
 use magpie_partitions::replica_task::Partition;
-use magpie_partitions::{Config, proto};
-use magpie_rpc::MESSAGE_BYTES_MAX;
+use magpie_partitions::{Config, Partitions};
+use magpie_rpc::{Incoming, Peer};
 use magpie_state::partition::{Assigned, PartitionState};
 use magpie_state::{JoinId, LogMessage, NodeId, NodeIncarnation, PartitionId, Position};
 use magpie_task::Backoff;
 use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tonic::{Status, Streaming};
+use tonic::{Request, Status};
 
 use super::Shares;
 use super::windows::Windows;
+use crate::proto;
 
 const LOG: &str = "magpie_cluster::share::assignments";
 
@@ -32,8 +34,6 @@ const CHUNK_BYTES: usize = 1 << 20;
 const ASSIGNMENT_BYTES: usize = 56;
 /// The most chunks that are buffered for a remote reader.
 const CHUNKS_MAX: usize = 4;
-/// The timeout for opening a stream to the leader.
-const OPEN_WITHIN: Duration = Duration::from_secs(2);
 
 /// Reads the assignments of one partition for this node's connections.
 pub struct AssignmentTail {
@@ -43,7 +43,7 @@ pub struct AssignmentTail {
     after: u64,
     returned: Returned,
     /// The open stream from a remote leader, and that leader.
-    remote: Option<(Streaming<proto::DealtChunk>, NodeId)>,
+    remote: Option<(Incoming<proto::DealtChunk>, NodeId)>,
 }
 
 /// The result of one read.
@@ -146,21 +146,21 @@ impl AssignmentTail {
     }
 
     async fn read_remote(&mut self) -> Option<Read> {
-        let asking = self.shares.partitions.asking();
+        let Partitions {
+            calls,
+            leaders,
+            local,
+            ..
+        } = &self.shares.partitions;
         let group = group_of(self.partition);
         if self.remote.is_none() {
-            let leader = asking.leaders.leader(group);
-            let leader = leader.filter(|leader| *leader != asking.node)?;
-            let channel = asking.channels.forwarding(leader);
-            let mut client = proto::partitions_client::PartitionsClient::new(channel)
-                .max_decoding_message_size(MESSAGE_BYTES_MAX);
+            let leader = leaders.leader(group).filter(|it| *it != local.node)?;
             let request = proto::DealtRequest {
                 partition: u32::from(self.partition.0),
                 after: self.after,
             };
-            let opening = tokio::time::timeout(OPEN_WITHIN, client.dealt(request));
-            let opened = asking.leaders.while_led_by(group, leader, opening).await?;
-            self.remote = Some((opened.ok()?.ok()?.into_inner(), leader));
+            let opening = calls.open(self.partition, leader, tokio_stream::once(request));
+            self.remote = Some((opening.await.ok()?, leader));
         }
         let (chunks, leader) = self.remote.as_mut()?;
         tokio::select! {
@@ -172,7 +172,7 @@ impl AssignmentTail {
                 }
                 read
             }
-            () = asking.leaders.is_another(group, *leader) => None,
+            () = leaders.is_another(group, *leader) => None,
         }
     }
 
@@ -261,8 +261,34 @@ async fn next_assignments(
     }
 }
 
-/// Streams assignments to a node without a replica, until either side ends the stream.
-pub fn serve_assignments(
+impl Shares {
+    /// Serves a node without a replica.
+    pub(crate) async fn serve_assignments(
+        &self,
+        request: Request<Incoming<proto::DealtRequest>>,
+    ) -> Result<ReceiverStream<Result<proto::DealtChunk, Status>>, Status> {
+        let reader = Peer::of(&request)?.id();
+        let request = request.into_inner().single().await?;
+        let Partitions {
+            config,
+            groups,
+            stop,
+            ..
+        } = &self.partitions;
+        let group = replica(groups, partition_id(request.partition)?)?;
+        let chunks = stream_assignments(
+            group,
+            Arc::clone(config),
+            reader,
+            request.after,
+            stop.clone(),
+        );
+        Ok(ReceiverStream::new(chunks))
+    }
+}
+
+/// Streams assignments until either side ends the stream.
+fn stream_assignments(
     group: Partition,
     config: Arc<Config>,
     reader: NodeIncarnation,

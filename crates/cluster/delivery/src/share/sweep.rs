@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use magpie_failpoint::Size;
 use magpie_partitions::groups::Groups;
-use magpie_partitions::proto;
 use magpie_partitions::query::{partition_id, replica, unavailable};
 use magpie_partitions::replica_task::{Partition, propose};
 use magpie_state::partition::{
@@ -21,6 +20,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::Shares;
+use crate::proto;
 
 const LOG: &str = "magpie_cluster::share::sweep";
 
@@ -134,8 +134,8 @@ async fn remove_orphans(
             subscribers: candidates.iter().map(|it| it.subscriber.clone()).collect(),
         };
         // The members of a partition that does not answer are checked in a later round.
-        let asking = parts.partitions.asking();
-        let Some(reply) = asking.leader(sessions, request, ANSWER_WITHIN).await else {
+        let calls = &parts.partitions.calls;
+        let Ok(reply) = calls.leader(sessions, request, ANSWER_WITHIN).await else {
             continue;
         };
         if reply.subscribed.len() == candidates.len() {
@@ -153,10 +153,8 @@ async fn remove_orphans(
     let _ = propose(&group, &PartitionCommand::DropMembers { join_ids }).await;
 }
 
-magpie_partitions::query!(SubscribedRequest -> SubscribedReply: subscribed, serve_subscribed);
-
 /// Reports whether each session has its subscription, with a linearizable read of a partition that this node leads.
-async fn serve_subscribed(
+pub(crate) async fn serve_subscribed(
     groups: &Groups,
     request: proto::SubscribedRequest,
 ) -> Result<proto::SubscribedReply, Status> {

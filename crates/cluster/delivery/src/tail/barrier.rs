@@ -7,15 +7,16 @@ use std::time::Duration;
 
 use magpie_control::{ControlGroup, Members};
 use magpie_partitions::query::partition_id;
-use magpie_partitions::{Partitions, proto};
-use magpie_rpc::Purpose;
+use magpie_partitions::{Partitions, Timeout};
 use magpie_state::{NodeId, NodeIncarnation, PartitionId};
+use magpie_task::Throttle;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::Interest;
+use crate::proto;
 
 const LOG: &str = "magpie_cluster::tail::barrier";
 
@@ -25,8 +26,6 @@ const LAGGING_DIVISOR: u32 = 10;
 const LAGGING_FACTOR: u32 = 5;
 /// The timeout of one call. The caller repeats it if its own wait is longer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// The minimum interval between two warnings.
-const WARN_EVERY: Duration = Duration::from_secs(30);
 
 /// Waits for the tails of all nodes to pass an index.
 #[derive(Clone)]
@@ -45,7 +44,7 @@ pub(crate) struct TailBarrier {
 pub(crate) struct AdaptiveTimeout {
     /// The time of each node's last timeout, if it is recent.
     elapsed_at: Arc<Mutex<HashMap<NodeId, Instant>>>,
-    warned_at: Arc<Mutex<Option<Instant>>>,
+    warnings: Arc<Throttle>,
 }
 
 impl AdaptiveTimeout {
@@ -74,9 +73,7 @@ impl AdaptiveTimeout {
     /// Counts and logs that `nodes` have not confirmed a will.
     fn report(&self, partition: PartitionId, nodes: &[String]) {
         magpie_metrics::WILL_WAITS_FAILED_TOTAL.increment(1);
-        let mut warned_at = self.warned_at.lock();
-        if warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
-            *warned_at = Some(Instant::now());
+        if self.warnings.admits() {
             tracing::warn!(
                 target: LOG,
                 %partition,
@@ -126,15 +123,18 @@ impl TailBarrier {
             self.passed_here(partition, index).await;
             return true;
         }
-        let channel = self.partitions.channels.to(node, Purpose::Control);
-        let mut sessions = proto::sessions_client::SessionsClient::new(channel);
         loop {
             let request = proto::PassedRequest {
                 partition: u32::from(partition.0),
                 index,
             };
-            match sessions.passed(request).await {
-                Err(status) if status.code() == Code::DeadlineExceeded => {}
+            match self
+                .partitions
+                .calls
+                .node(node, request, Timeout::Never)
+                .await
+            {
+                Err(error) if error.code() == Some(Code::DeadlineExceeded) => {}
                 result => return result.is_ok(),
             }
         }

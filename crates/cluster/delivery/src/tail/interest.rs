@@ -10,10 +10,11 @@ use std::sync::Arc;
 
 use magpie_codec::TopicFilter;
 use magpie_failpoint::Size;
-use magpie_partitions::proto;
 use magpie_state::{PartitionId, partition_of, partitions_of};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
+
+use crate::proto;
 
 /// The most changes that wait for a remote tail. One that is further behind resends the whole set.
 const UNSENT_MAX: usize = 4096;

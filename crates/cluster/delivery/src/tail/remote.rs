@@ -2,24 +2,21 @@
 //!
 //! It keeps the leader up to date with this node's interest. The parent module reopens it after a failure.
 
-use magpie_partitions::proto;
-use magpie_rpc::{MESSAGE_BYTES_MAX, PeerChannel};
-use magpie_state::PartitionId;
+use magpie_partitions::Calls;
+use magpie_rpc::{Incoming, MESSAGE_BYTES_MAX};
+use magpie_state::{NodeId, PartitionId};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
 
 use super::entry::{Entry, Refused};
 use super::interest::Interest;
-
-/// Timeout for opening the call, after which it is retried.
-const OPEN_WITHIN: std::time::Duration = std::time::Duration::from_secs(2);
+use crate::proto;
 
 /// An open `Tail` call to a leader.
 pub(super) struct RemoteTail {
     partition: PartitionId,
     requests: mpsc::Sender<proto::TailRequest>,
-    chunks: Streaming<proto::TailChunk>,
+    chunks: Incoming<proto::TailChunk>,
     interest: Interest,
     awaited: watch::Receiver<u64>,
     /// Whether the leader needs the changes of the interest.
@@ -36,8 +33,9 @@ pub(super) struct Chunk {
 impl RemoteTail {
     /// Opens a tail at index `from`; 0 starts after the leader's last applied entry.
     pub(super) async fn open(
-        channel: PeerChannel,
+        calls: &Calls,
         partition: PartitionId,
+        leader: NodeId,
         from: u64,
         everything: bool,
         interest: Interest,
@@ -59,14 +57,11 @@ impl RemoteTail {
             awaited: (!everything).then(|| *awaited.borrow_and_update()),
         };
         requests.send(first).await.ok()?;
-        let mut client = proto::partitions_client::PartitionsClient::new(channel)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let call = client.tail(ReceiverStream::new(sent_requests));
-        let response = tokio::time::timeout(OPEN_WITHIN, call).await.ok()?.ok()?;
+        let opening = calls.open(partition, leader, ReceiverStream::new(sent_requests));
         Some(Self {
             partition,
             requests,
-            chunks: response.into_inner(),
+            chunks: opening.await.ok()?,
             interest,
             awaited,
             is_filtered: !everything,

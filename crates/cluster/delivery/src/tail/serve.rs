@@ -9,20 +9,21 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use magpie_codec::{TopicFilter, TopicName};
-use magpie_partitions::proto;
 use magpie_raft::RaftGroup;
 use magpie_router::FilterMap;
+use magpie_rpc::Incoming;
 use magpie_state::PartitionId;
 use magpie_state::partition::{Append, PartitionCommand, PartitionState};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use super::entry::Entry;
 use super::feed::{Feed, Feeds};
 use super::interest::STEP;
 use super::reader::{Read, Reader};
+use crate::proto;
 
 /// Capacity of the queue of outgoing chunks.
 const CHUNKS: usize = 16;
@@ -50,7 +51,7 @@ impl Feeds {
         partition: PartitionId,
         group: RaftGroup<PartitionState>,
         first: proto::TailRequest,
-        requests: Streaming<proto::TailRequest>,
+        requests: Incoming<proto::TailRequest>,
         stop: CancellationToken,
     ) -> mpsc::Receiver<Result<proto::TailChunk, Status>> {
         let (chunks, sent) = mpsc::channel(CHUNKS);
@@ -83,7 +84,7 @@ impl Served {
     async fn run(
         mut self,
         first: proto::TailRequest,
-        mut requests: Streaming<proto::TailRequest>,
+        mut requests: Incoming<proto::TailRequest>,
     ) -> Option<()> {
         self.change_interest(first).await?;
         let mut delay = pin!(sleep(REPORT_WITHIN));

@@ -18,7 +18,6 @@ use super::reader::{Read, Reader};
 use super::{Source, Tail, entry};
 use crate::kit::replicas::{self, Replicas, publish};
 use crate::kit::silent_leader::SilentLeader;
-use magpie_partitions::Partitions;
 
 fn message() -> Record {
     let payload = Bytes::from(vec![b'x'; 100_000]);
@@ -104,13 +103,7 @@ fn what_is_no_message_is_no_gap_either() {
 async fn a_silent_leader_is_given_up_as_source_when_another_is_elected() {
     let partition = PartitionId(0);
     let leader = SilentLeader::of(partition);
-    let mut partitions = Partitions::new(
-        leader.local,
-        Arc::default(),
-        leader.channels.clone(),
-        Default::default(),
-    );
-    partitions.leaders = leader.leaders.clone();
+    let partitions = leader.partitions.clone();
     let feeds = super::feed::Feeds::new(&partitions.config);
     let (passed, interest) = (Default::default(), Interest::new(partition.0 + 1));
     let mut tail = Tail::new(partition, partitions, feeds, interest, passed);

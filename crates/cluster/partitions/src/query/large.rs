@@ -9,9 +9,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use magpie_failpoint::Size;
-use magpie_state::{PartitionId, Position, Publish};
+use magpie_rpc::CallError;
+use magpie_state::{DecodeError, PartitionId, Position, Publish};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tonic::Status;
 
 use crate::shared_records::{SHARED_BYTES_MIN, SharedRecords};
 
@@ -44,24 +46,31 @@ impl LargeReads {
         turn.expect("the semaphore is never closed")
     }
 
-    /// Decodes the records of a reply; `None` if they are malformed. If one of them is worth
-    /// sharing, none keeps the reply in memory.
+    /// Decodes the records of a reply. If one of them is worth sharing, none keeps the reply in
+    /// memory.
+    ///
+    /// # Errors
+    /// The records are malformed.
     pub fn decode(
         &self,
         partition: PartitionId,
         positions: &[u64],
         records: &Bytes,
-    ) -> Option<Vec<(Position, Publish)>> {
+    ) -> Result<Vec<(Position, Publish)>, CallError> {
+        let malformed = |error: DecodeError| CallError::Failed(Status::internal(error.to_string()));
         let mut rest = records.clone();
         let mut messages = Vec::with_capacity(positions.len());
         let mut ranges = Vec::with_capacity(positions.len());
         for position in positions {
             let start = records.len() - rest.len();
-            messages.push((Position(*position), Publish::decode(&mut rest).ok()?));
+            messages.push((
+                Position(*position),
+                Publish::decode(&mut rest).map_err(malformed)?,
+            ));
             ranges.push(start..records.len() - rest.len());
         }
         if ranges.iter().all(|it| it.len() < SHARED_BYTES_MIN.get()) {
-            return Some(messages);
+            return Ok(messages);
         }
         let shared = Arc::clone(self.shared.lock().entry(partition).or_default());
         for ((position, publish), range) in messages.iter_mut().zip(ranges) {
@@ -70,9 +79,9 @@ impl LargeReads {
             } else {
                 shared.share(*position, &records[range])
             };
-            *publish = Publish::decode(&mut record).ok()?;
+            *publish = Publish::decode(&mut record).map_err(malformed)?;
         }
-        Some(messages)
+        Ok(messages)
     }
 }
 
@@ -105,7 +114,7 @@ mod tests {
             let messages = messages.unwrap();
             assert!(messages.iter().map(|(_, it)| it).eq(&sent));
             assert!(reply.is_unique());
-            assert_eq!(reads.decode(PartitionId(0), &[1, 2, 3, 4], &reply), None);
+            assert!(reads.decode(PartitionId(0), &[1, 2, 3, 4], &reply).is_err());
             messages[1].1.message.payload.clone()
         };
         let (first, second, of_other_partition) = (read(0), read(0), read(1));

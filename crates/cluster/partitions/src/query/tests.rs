@@ -15,17 +15,11 @@ const PARTITION: PartitionId = PartitionId(0);
 #[tokio::test(start_paused = true)]
 async fn a_leader_is_not_waited_for_when_there_is_another() {
     let leader = SilentLeader::of(PARTITION);
-    let asking = QueryContext {
-        node: leader.local.node,
-        groups: &Groups::default(),
-        leaders: &leader.leaders,
-        channels: &leader.channels,
-        batches: &Batches::default(),
-        config: &Config::default(),
-    };
+    let calls = &leader.partitions.calls;
     let patience = Duration::from_secs(60);
-    let asked = asking.leader(PARTITION, proto::ReadIndexRequest::default(), patience);
-    assert!(leader.replace_during(asked).await.is_none());
+    let asked = calls.leader(PARTITION, proto::ReadIndexRequest::default(), patience);
+    let error = leader.replace_during(asked).await.err();
+    assert!(matches!(error, Some(CallError::Unknown(_))), "{error:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -38,7 +32,7 @@ async fn results_share_a_message_unless_they_are_late_or_large() {
         }
     };
     let results = [(0, 1), (1, 1), (2, 1), (500, 1 << 20), (501, 1)].map(result);
-    let messages = combine_results(FuturesUnordered::from_iter(results));
+    let messages = batch::combine_results(FuturesUnordered::from_iter(results));
     let counts: Vec<_> = messages.map(|it| 1 + it.others.len()).collect().await;
     assert_eq!(counts, [3, 1, 1]);
 }

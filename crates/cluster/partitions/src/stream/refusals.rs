@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use magpie_state::partition::{Outcome, Rejection};
 use magpie_state::{ClientId, PartitionId};
+use magpie_task::Throttle;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -17,8 +18,6 @@ use super::batch::Batch;
 
 const LOG: &str = "magpie_cluster::stream::refusals";
 
-/// A stream logs at most one refusal in this time.
-const LOG_EVERY: Duration = Duration::from_secs(30);
 /// The longest that a publisher's next submission waits after a refusal.
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -29,7 +28,7 @@ pub(super) struct MemoryRefusals {
     has_pause: AtomicBool,
     /// The end of the current pause, and the publishers that it applies to.
     pause: Mutex<Option<(Instant, HashSet<ClientId>)>>,
-    logged: Mutex<Option<Instant>>,
+    warnings: Throttle,
 }
 
 impl MemoryRefusals {
@@ -47,9 +46,7 @@ impl MemoryRefusals {
             if let Some(client) = batch.client_of(*ordinal).filter(|it| !it.0.is_empty()) {
                 self.slow_down(client);
             }
-            let mut logged = self.logged.lock();
-            if logged.is_none_or(|it| it.elapsed() >= LOG_EVERY) {
-                *logged = Some(Instant::now());
+            if self.warnings.admits() {
                 tracing::warn!(target: LOG, %partition, ceiling, "a partition has used its share of memory_max, and refuses growth: remove data, raise memory_max, or add nodes");
             }
         }

@@ -13,12 +13,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use magpie_failpoint::fail_point;
+use magpie_rpc::Incoming;
 use magpie_state::partition::{AppendAnswer, PartitionAnswer};
 use magpie_state::{NodeId, PartitionId};
 use magpie_task::Backoff;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
-use tonic::Streaming;
+use tokio_stream::wrappers::ReceiverStream;
 
 use super::append::{Appended, PendingWill, propose_parts};
 use super::batch::{Batch, Member};
@@ -29,8 +30,7 @@ use crate::index::PartitionIndex;
 use crate::interface::group_ids::group_of;
 use crate::interface::status::fatal_switch::FatalSwitch;
 use crate::leaders::SILENT_AFTER;
-use crate::proto;
-use crate::{Fatal, Partitions};
+use crate::{Fatal, Partitions, proto};
 
 const LOG: &str = "magpie_cluster::stream::sender";
 
@@ -39,8 +39,6 @@ const WINDOW: usize = 8;
 const _: () = assert!((WINDOW as u64) < magpie_state::partition::ANSWERS_KEPT);
 /// Interval between deadline checks.
 const DEADLINES_EVERY: Duration = Duration::from_millis(200);
-/// Timeout for opening a link, after which it is retried.
-const OPEN_WITHIN: Duration = Duration::from_secs(3);
 
 /// The task behind a [`Stream`](super::Stream).
 pub(super) struct Sender {
@@ -69,7 +67,7 @@ enum Link {
     },
     Remote {
         batches: mpsc::Sender<proto::AppendBatch>,
-        answered: Box<Streaming<proto::AppendAnswer>>,
+        answered: Incoming<proto::AppendAnswer>,
     },
 }
 
@@ -148,8 +146,7 @@ impl Sender {
 
     /// Opens a link to the leader, if one is known and reachable.
     async fn connect(&mut self) -> Option<(NodeId, Link)> {
-        let (leaders, id) = (&self.partitions.leaders, group_of(self.partition));
-        let leader = leaders.leader(id)?;
+        let leader = self.partitions.leaders.leader(group_of(self.partition))?;
         if leader == self.partitions.local.node {
             let group = self.partitions.groups.partition(self.partition)?;
             let (answers, answered) = mpsc::channel(2 * WINDOW);
@@ -163,9 +160,6 @@ impl Sender {
                 },
             ));
         }
-        let mut client = proto::partitions_client::PartitionsClient::new(
-            self.partitions.channels.forwarding(leader),
-        );
         let (batches, requests) = mpsc::channel(2 * WINDOW);
         // The first message only names the partition. Real batches are numbered from 1.
         let hello = proto::AppendBatch {
@@ -173,20 +167,10 @@ impl Sender {
             ..Default::default()
         };
         batches.send(hello).await.ok()?;
-        let call = client.append(tokio_stream::wrappers::ReceiverStream::new(requests));
-        let opening = tokio::time::timeout(OPEN_WITHIN, call);
-        let response = leaders
-            .while_led_by(id, leader, opening)
-            .await?
-            .ok()?
-            .ok()?;
-        Some((
-            leader,
-            Link::Remote {
-                batches,
-                answered: Box::new(response.into_inner()),
-            },
-        ))
+        let requests = ReceiverStream::new(requests);
+        let opening = self.partitions.calls.open(self.partition, leader, requests);
+        let answered = opening.await.ok()?;
+        Some((leader, Link::Remote { batches, answered }))
     }
 
     /// Sends batches over one link until it fails, the leader changes, or the node stops.
@@ -472,31 +456,18 @@ impl Link {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use magpie_rpc::{Channels, Directory, Identity, Secret};
-    use magpie_state::{EncodedRecords, Incarnation, NodeIncarnation, Record};
+    use magpie_state::{EncodedRecords, Record};
     use tokio::sync::Semaphore;
     use tokio::time::sleep;
 
     use super::*;
     use crate::kit::silent_leader::SilentLeader;
-    use crate::leaders::Leaders;
     use crate::stream::Records;
 
     const PARTITION: PartitionId = PartitionId(0);
 
     /// A sender with one batch on the way.
-    fn sender(leaders: Leaders) -> Sender {
-        let local = NodeIncarnation {
-            node: NodeId(1),
-            incarnation: Incarnation {
-                counter: 1,
-                nonce: 1,
-            },
-        };
-        let identity = Identity::new(local.node, local.incarnation, Secret::new(b"secret"));
-        let channels = Channels::new(identity, Directory::default());
-        let mut partitions = Partitions::new(local, Arc::default(), channels, Default::default());
-        partitions.leaders = leaders;
+    fn sender(partitions: Partitions) -> Sender {
         let (_, queued) = mpsc::channel(1);
         let mut sender = Sender::new(
             PARTITION,
@@ -520,16 +491,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_link_to_a_silent_leader_is_given_up_when_another_is_elected() {
         let leader = SilentLeader::of(PARTITION);
-        let mut sender = sender(leader.leaders.clone());
-        sender.partitions.channels = leader.channels.clone();
+        let mut sender = sender(leader.partitions.clone());
         let link = leader.replace_during(sender.connect()).await;
         assert!(link.is_none());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_leader_that_proves_itself_is_waited_for_however_slow_its_disk_is() {
-        let leaders = Leaders::default();
-        let sender = sender(leaders.clone());
+        let sender = sender(SilentLeader::of(PARTITION).partitions);
+        let leaders = &sender.partitions.leaders;
         for _ in 0..10 {
             sleep(Duration::from_secs(1)).await;
             leaders.confirm(group_of(PARTITION), NodeId(2), 1, Instant::now());

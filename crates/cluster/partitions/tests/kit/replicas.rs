@@ -20,7 +20,6 @@ use magpie_state::{
 use magpie_storage::{GroupId, Log, MemoryStore, Options, PayloadDir, RealDisk};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
-use tonic::service::Routes;
 
 pub(crate) const SOON: Duration = Duration::from_secs(120);
 const GROUP: GroupId = GroupId(1);
@@ -151,13 +150,11 @@ impl Replicas {
         let (group, access, index) = runtime.block_on(async move {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             directory.set(NodeId(id), listener.local_addr().unwrap().to_string());
-            let services =
-                Routes::new(registry.service(&guard)).add_service(registry.lineage_service(&guard));
             magpie_task::spawn(magpie_rpc::serve(
                 listener.into(),
                 None,
-                services,
-                std::future::pending(),
+                registry.serve(&guard).into(),
+                Default::default(),
             ));
             let (group, access) = RaftGroup::start(parts).await.unwrap();
             (

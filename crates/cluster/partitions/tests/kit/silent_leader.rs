@@ -4,8 +4,7 @@ use std::net::TcpListener;
 use std::pin::pin;
 use std::time::Duration;
 
-use magpie_partitions::group_of;
-use magpie_partitions::leaders::Leaders;
+use magpie_partitions::{Partitions, group_of};
 use magpie_raft::GroupId;
 use magpie_rpc::{Channels, Directory, Identity, Secret};
 use magpie_state::{ClusterId, Incarnation, NodeId, NodeIncarnation, PartitionId};
@@ -13,10 +12,7 @@ use tokio::time::timeout;
 
 /// What node 1 knows of a leader that accepts connections and never answers. For tests whose clock is paused.
 pub(crate) struct SilentLeader {
-    /// Of node 1.
-    pub(crate) local: NodeIncarnation,
-    pub(crate) leaders: Leaders,
-    pub(crate) channels: Channels,
+    pub(crate) partitions: Partitions,
     group: GroupId,
     _listener: TcpListener,
 }
@@ -35,12 +31,12 @@ impl SilentLeader {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let directory = Directory::default();
         directory.set(NodeId(2), listener.local_addr().unwrap().to_string());
-        let (leaders, group) = (Leaders::default(), group_of(partition));
-        leaders.hint(group, NodeId(2));
+        let channels = Channels::new(identity, directory);
+        let partitions = Partitions::new(local, Default::default(), channels, Default::default());
+        let group = group_of(partition);
+        partitions.leaders.hint(group, NodeId(2));
         Self {
-            local,
-            leaders,
-            channels: Channels::new(identity, directory),
+            partitions,
             group,
             _listener: listener,
         }
@@ -52,7 +48,7 @@ impl SilentLeader {
         const MOMENT: Duration = Duration::from_millis(100);
         let mut call = pin!(call);
         assert!(timeout(MOMENT, &mut call).await.is_err(), "it did not wait");
-        self.leaders.hint(self.group, NodeId(3));
+        self.partitions.leaders.hint(self.group, NodeId(3));
         let ended = timeout(MOMENT, call).await;
         ended.expect("it still waits for the old leader")
     }

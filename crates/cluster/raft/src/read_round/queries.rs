@@ -14,7 +14,6 @@ use tokio::sync::watch;
 
 use crate::proto::{HeartbeatsReply, HeartbeatsRequest, VoteReport};
 use crate::service::Registry;
-use crate::wire::Client;
 
 /// The most unanswered batches to one node. With only one, a read would often wait for the
 /// surplus reply of the round before it.
@@ -115,8 +114,8 @@ impl Queries {
         if node == self.channels.identity().node {
             return Some(self.registry.reply_to(node, request).await);
         }
-        let client = Client::new(self.channels.to(node, Purpose::Control));
+        let channel = || self.channels.to(node, Purpose::Control);
         let heartbeats = self.registry.heartbeats();
-        heartbeats.call(node, &client, request).await.ok()
+        heartbeats.streams.call(node, request, channel).await.ok()
     }
 }

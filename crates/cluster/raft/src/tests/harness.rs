@@ -15,7 +15,6 @@ use magpie_storage::{GroupId, Log, Options, RealDisk, SledStore};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
-use tonic::service::Routes;
 
 use crate::{ClusterFormat, Config, GroupParts, Observer, ProposeError, RaftGroup, Registry};
 
@@ -249,17 +248,16 @@ impl Nodes {
             observer: Arc::clone(&seen) as Arc<dyn Observer<Tally>>,
             hold: Arc::clone(&hold),
         };
-        let (directory, service) = (self.directory.clone(), registry.service(&guard));
-        let lineages = registry.lineage_service(&guard);
+        let directory = self.directory.clone();
+        let handlers = Arc::new(registry.serve(&guard));
         let group = runtime.block_on(async move {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             directory.set(NodeId(id), listener.local_addr().unwrap().to_string());
-            let services = Routes::new(service).add_service(lineages);
             magpie_task::spawn(magpie_rpc::serve(
                 listener.into(),
                 None,
-                services,
-                std::future::pending(),
+                handlers,
+                Default::default(),
             ));
             RaftGroup::start(parts).await.unwrap().0
         });

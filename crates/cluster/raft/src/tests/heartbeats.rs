@@ -11,7 +11,6 @@ use tonic::{Code, Status};
 use super::harness::{GROUP, Node, Nodes, SOON, eventually, quick, steady};
 use crate::entry::Vote;
 use crate::heartbeats::Heartbeats;
-use crate::proto::raft_client::RaftClient;
 use crate::proto::{AppendRequest, Heartbeat, HeartbeatsRequest};
 use crate::{Config, wire};
 
@@ -34,8 +33,8 @@ fn a_round_has_a_result_for_each_group() {
     let followers = followers.map(|(group, to)| (all.follower(group, to.0), to));
     let send_all = || {
         futures::future::join_all(followers.iter().map(async |(follower, to)| {
-            let client = RaftClient::new(node.channels.to(*to, Purpose::Control));
-            let reply = follower.send(&client, &request, SOON).await;
+            let channel = node.channels.to(*to, Purpose::Control);
+            let reply = follower.send(&channel, &request, SOON).await;
             reply.map(|reply| reply.is_ok())
         }))
     };
@@ -49,16 +48,18 @@ fn a_round_has_a_result_for_each_group() {
 fn send(all: &Heartbeats, from: &Node, to: NodeId, count: usize) -> Result<usize, Status> {
     let heartbeats = vec![Heartbeat::default(); count];
     from.block_on(async {
-        let client = RaftClient::new(from.channels.to(to, Purpose::Control));
-        let reply = all.call(
-            to,
-            &client,
-            HeartbeatsRequest {
-                heartbeats,
-                votes_of: Vec::new(),
-            },
-        );
-        Ok(reply.await?.results.len())
+        let request = HeartbeatsRequest {
+            heartbeats,
+            votes_of: Vec::new(),
+        };
+        let reply = all
+            .streams
+            .call(to, request, || from.channels.to(to, Purpose::Control));
+        Ok(reply
+            .await
+            .map_err(magpie_rpc::CallError::into_status)?
+            .results
+            .len())
     })
 }
 

@@ -36,8 +36,8 @@ pub(super) fn start(node: &Node) -> mpsc::Receiver<Opened> {
         magpie_task::spawn(magpie_rpc::serve(
             listener.into(),
             None,
-            services,
-            std::future::pending(),
+            magpie_rpc::Handlers::new(&node.guard, services).into(),
+            Default::default(),
         ));
     });
     streams

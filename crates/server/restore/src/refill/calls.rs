@@ -1,8 +1,8 @@
 //! The requests of a fill to the running cluster, with their retries.
 
-use magpie_partitions::proto::history_fill_reply::Outcome;
-use magpie_partitions::proto::history_fill_request::Step;
-use magpie_partitions::proto::{HistoryFillReply, HistoryFillRequest};
+use magpie_cluster::history_proto::history_fill_reply::Outcome;
+use magpie_cluster::history_proto::history_fill_request::Step;
+use magpie_cluster::history_proto::{HistoryFillReply, HistoryFillRequest};
 use magpie_state::PartitionId;
 use prost::Message as _;
 

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use magpie_backup::{FileReader, Name, Piece, Repository, open_file, open_part};
+use magpie_cluster::history_proto::history_fill_request::Step;
+use magpie_cluster::history_proto::{HistoryFillPage, HistoryFillRange};
 use magpie_failpoint::Size;
 use magpie_history::{BlockWriter, Entry, Span};
-use magpie_partitions::proto::history_fill_request::Step;
-use magpie_partitions::proto::{HistoryFillPage, HistoryFillRange};
 use magpie_state::partition::{DISORDER_MS_MAX, Split};
 use magpie_state::{PartitionId, Position};
 use parking_lot::Mutex;

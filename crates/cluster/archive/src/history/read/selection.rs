@@ -2,12 +2,12 @@
 
 use magpie_codec::{Text, TopicFilter, TopicName};
 use magpie_history::{Entry, entries};
-use magpie_partitions::proto;
 use magpie_state::{LogMessage, PartitionId, Position};
 
 use crate::history::completeness::HistoryRange;
 use crate::history::kinds::MessageKinds;
 use crate::history::window::HistoryWindow;
+use crate::proto;
 use crate::replica::archived_of;
 
 /// Selects messages from the history of one partition.

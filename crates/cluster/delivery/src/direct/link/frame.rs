@@ -6,7 +6,7 @@ use magpie_partitions::{Direct, ShareTarget};
 use magpie_state::{Epoch, Extensions, NodeId, PublishHead, Reach, Record, encode_publish};
 
 /// No link reaches this sequence number. A higher one from a peer closes the link, so that counting cannot overflow.
-pub const NUMBER_MAX: u64 = u64::MAX / 2;
+pub(super) const NUMBER_MAX: u64 = u64::MAX / 2;
 
 const PLAIN: u8 = 1;
 /// Each share group is followed by the nodes that have declined the message.
@@ -56,7 +56,7 @@ pub(crate) fn encode(message: &Direct, node: NodeId, plain: bool) -> Bytes {
 }
 
 /// Decodes one message from the front of `buf`, as received by node `ours`. Returns `None` if it is malformed or from a newer version.
-pub fn decode(buf: &mut Bytes, ours: NodeId) -> Option<Direct> {
+pub(super) fn decode(buf: &mut Bytes, ours: NodeId) -> Option<Direct> {
     if buf.remaining() < 2 {
         return None;
     }

@@ -7,13 +7,12 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use magpie_partitions::{Partitions, proto};
-use magpie_rpc::Channels;
+use magpie_partitions::{Partitions, Timeout};
+use magpie_rpc::{Rounds, reply_to_all};
 use magpie_state::NodeId;
-use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::direct::rounds::Rounds;
+use crate::proto::FlushRetainedRequest;
 
 /// Maximum number of waiters for one call to a node.
 const WAITING_MAX: usize = 4096;
@@ -22,48 +21,29 @@ const WAITING_MAX: usize = 4096;
 pub(crate) struct RetainedFlush {
     /// Timeout for a flush.
     within: Duration,
-    rounds: Rounds<oneshot::Sender<()>>,
+    rounds: Rounds<NodeId, (), ()>,
 }
 
 impl RetainedFlush {
     pub(crate) fn new(partitions: &Partitions) -> Self {
-        let (channels, stop) = (partitions.channels.clone(), partitions.stop.clone());
+        let calls = partitions.calls.clone();
         let within = partitions.config.retained_wait();
-        let rounds = Rounds::new(WAITING_MAX, stop, move |node, waiters| {
-            Box::pin(call(node, channels.clone(), within, waiters))
+        let rounds = Rounds::new(WAITING_MAX, move |node, waiters| {
+            let calls = calls.clone();
+            Box::pin(async move {
+                let flushed = calls.node(node, FlushRetainedRequest {}, Timeout::Exact(within));
+                if flushed.await.is_ok() {
+                    reply_to_all(waiters, &());
+                }
+            })
         });
         Self { within, rounds }
     }
 
     /// Resolves when the retained messages that `nodes` sent before the call are in the mailboxes. Returns false on failure or timeout.
     pub(crate) async fn wait(&self, nodes: &[NodeId]) -> bool {
-        // An async closure here crashes the incremental builds of Rust 1.95.
-        let flushes = self
-            .rounds
-            .queues(nodes)
-            .into_iter()
-            .map(|waiting| async move {
-                let (waiter, flushed) = oneshot::channel();
-                waiting.send(waiter).await.ok()?;
-                flushed.await.ok()
-            });
+        let flushes = nodes.iter().map(|node| self.rounds.ask(*node, ()));
         let flushed = timeout(self.within, join_all(flushes)).await;
         flushed.is_ok_and(|all| all.iter().all(Option::is_some))
-    }
-}
-
-async fn call(
-    node: NodeId,
-    channels: Channels,
-    within: Duration,
-    waiters: Vec<oneshot::Sender<()>>,
-) {
-    let mut client = proto::links_client::LinksClient::new(channels.forwarding(node));
-    let flushing = client.flush_retained(proto::FlushRetainedRequest {});
-    let is_flushed = matches!(timeout(within, flushing).await, Ok(Ok(_)));
-    // Dropping a sender reports the failure.
-    for waiter in waiters.into_iter().filter(|_| is_flushed) {
-        // The waiter may have timed out.
-        let _ = waiter.send(());
     }
 }

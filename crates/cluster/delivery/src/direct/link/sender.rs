@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use magpie_codec::QoS;
-use magpie_partitions::{DirectOutcome, HybridClock, proto};
+use magpie_partitions::{DirectOutcome, HybridClock};
 use magpie_rpc::Channels;
 use magpie_state::NodeId;
 use magpie_task::Backoff;
@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::frame::NUMBER_MAX;
 use super::{Pending, spawn_link_task};
+use crate::proto;
 
 const LOG: &str = "magpie_cluster::direct::link::sender";
 
@@ -206,17 +207,13 @@ impl LinkQueue {
 
     /// Opens the link and sends until it breaks.
     async fn drive(&self) -> Option<()> {
-        let mut client =
-            proto::links_client::LinksClient::new(self.inner.channels.forwarding(self.inner.node));
+        let channel = self.inner.channels.forwarding(self.inner.node);
         let (frames, sent_frames) = mpsc::channel(FRAMES_AHEAD);
         let hello = self.inner.queue.lock().hello();
         frames.send(hello).await.ok()?;
-        let call = client.link(ReceiverStream::new(sent_frames));
-        let mut acks = tokio::time::timeout(OPEN_WITHIN, call)
-            .await
-            .ok()?
-            .ok()?
-            .into_inner();
+        let opening =
+            magpie_rpc::open(channel, ReceiverStream::new(sent_frames), Some(OPEN_WITHIN));
+        let mut acks = opening.await.ok()?;
         // The first acknowledgement says where to resume.
         let resume = tokio::time::timeout(OPEN_WITHIN, acks.message())
             .await
@@ -360,7 +357,7 @@ mod tests {
         let (room, stop) = (2 * FRAME_BYTES, CancellationToken::new());
         let link = LinkQueue::start(
             NodeId(2),
-            peer.channels,
+            peer.partitions.channels,
             HybridClock::default(),
             room,
             Duration::MAX,
@@ -396,7 +393,7 @@ mod tests {
         let stop = CancellationToken::new();
         let link = LinkQueue::start(
             NodeId(2),
-            peer.channels,
+            peer.partitions.channels,
             HybridClock::default(),
             usize::MAX,
             Duration::MAX,
@@ -437,7 +434,7 @@ mod tests {
         let stop = CancellationToken::new();
         let link = LinkQueue::start(
             NodeId(2),
-            peer.channels,
+            peer.partitions.channels,
             HybridClock::default(),
             usize::MAX,
             Duration::MAX,

@@ -2,10 +2,11 @@
 
 use std::collections::HashMap;
 
-use magpie_partitions::proto;
 use magpie_state::Position;
 use magpie_state::partition::{FilterShape, FilterSummary};
 use parking_lot::Mutex;
+
+use crate::proto;
 
 /// The last replies to one asking partition, by the partition of the sessions.
 #[derive(Default)]

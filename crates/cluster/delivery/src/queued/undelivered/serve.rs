@@ -3,7 +3,6 @@
 use magpie_codec::TopicName;
 use magpie_failpoint::Size;
 use magpie_partitions::groups::Groups;
-use magpie_partitions::proto;
 use magpie_partitions::query::{no_replica, partition_id, replica, unavailable};
 use magpie_partitions::replica_task::Partition;
 use magpie_state::partition::{
@@ -14,6 +13,7 @@ use tonic::Status;
 
 use super::known::encode_summary;
 use super::{NOBODY, TOPICS_MAX};
+use crate::proto;
 use crate::queued::claims::Claims;
 
 /// The topics and subscriptions that a query visits before it lets other tasks run.
@@ -22,15 +22,13 @@ const STEP: Size<usize> = Size::new(2048, "trim", 8);
 /// suffices for about a hundred popular filters.
 const KEPT_TALLIES_BYTES_MAX: usize = 16 << 10;
 
-magpie_partitions::query!(NeededRequest -> NeededReply: needed, serve);
-
 /// Serves the query for the sessions of a partition that this node leads.
 ///
 /// The read is linearizable: it takes a read index after the query arrives, and waits until that is applied. A subscription that the reply
 /// misses therefore commits after the query, its SUBACK is sent later still, and it is owed no message committed before the query. Known
 /// subscriptions can only need fewer of these messages over time: floors and a subscription's `since` never decrease, even when a session
 /// is taken over or a node stops. The caller may therefore act on the reply at any later time.
-async fn serve(
+pub(crate) async fn serve(
     groups: &Groups,
     request: proto::NeededRequest,
 ) -> Result<proto::NeededReply, Status> {

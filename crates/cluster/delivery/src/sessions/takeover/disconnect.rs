@@ -12,8 +12,7 @@ use std::time::Duration;
 
 use magpie_codec::Text;
 use magpie_partitions::interface::group_ids::group_of;
-use magpie_partitions::{Attach, Error, Event, proto};
-use magpie_rpc::Purpose;
+use magpie_partitions::{Attach, Error, Event, Timeout};
 use magpie_state::partition::{PartitionState, StoredSession};
 use magpie_state::{ClientId, Epoch, NodeIncarnation};
 use tokio::sync::oneshot;
@@ -21,6 +20,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::{CONFIRM_WITHIN, Takeover};
+use crate::proto;
 
 /// How often a waiting attach checks that the other node is still reachable.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -86,20 +86,19 @@ impl Takeover {
             return self.has_left(client, began.elapsed()).await;
         }
         let group = group_of(self.partition_of(client));
-        let channel = parts.partitions.channels.to(holder.node, Purpose::Waiting);
-        let mut sessions = proto::sessions_client::SessionsClient::new(channel);
+        let calls = &parts.partitions.calls;
         loop {
             let request = proto::LeftRequest {
                 client: client.to_string(),
                 waited_ms: u32::try_from(began.elapsed().as_millis()).unwrap_or(u32::MAX),
             };
-            match sessions.left(request).await {
+            match calls.node(holder.node, request, Timeout::Never).await {
                 // The holder may have a shorter deadline. Without a leader, the attach could not
                 // commit either, and would race the detach after the election.
-                Err(status)
-                    if status.code() == Code::DeadlineExceeded
+                Err(error)
+                    if error.code() == Some(Code::DeadlineExceeded)
                         && !parts.partitions.leaders.is_led(group) => {}
-                reply => return reply.is_ok_and(|it| it.get_ref().has_newer),
+                reply => return reply.is_ok_and(|it| it.has_newer),
             }
         }
     }
@@ -152,10 +151,11 @@ impl Takeover {
     }
 
     /// Serves a `Left` call from a node that is about to attach the client.
-    pub async fn serve_left(
+    pub(crate) async fn serve_left(
         &self,
         request: proto::LeftRequest,
     ) -> Result<proto::LeftReply, Status> {
+        self.inner.partitions.check_formed()?;
         let client = Text::try_from(request.client)
             .map_err(|_| Status::invalid_argument("not a client id"))?;
         let client = ClientId(client);

@@ -3,18 +3,16 @@
 use std::time::Duration;
 
 use magpie_codec::Text;
-use magpie_partitions::interface::group_ids::group_of;
-use magpie_partitions::query::here_or_leader;
-use magpie_partitions::{Error, proto};
-use magpie_rpc::MESSAGE_BYTES_MAX;
+use magpie_partitions::Error;
+use magpie_partitions::query::LOCAL_WITHIN;
+use magpie_rpc::CallError;
 use magpie_state::partition::{PartitionState, StoredSession};
 use magpie_state::{ClientId, Epoch};
-use tonic::{Request, Status};
+use tonic::Status;
 
 use super::{Takeover, taken_over};
+use crate::proto;
 
-/// How long the local replica gets to apply the attach before the leader is asked.
-const LOCAL_WITHIN: Duration = Duration::from_millis(200);
 /// How long the leader gets to apply the attach and respond.
 const APPLIED_WITHIN: Duration = Duration::from_secs(2);
 
@@ -45,12 +43,17 @@ impl Takeover {
 
     /// Reads the session from a replica that has applied the attach of `epoch`.
     async fn read(&self, client: &ClientId, epoch: Epoch) -> Result<Option<StoredSession>, Error> {
-        let parts = &self.inner;
-        let context = parts.partitions.reading();
-        let here = || self.load_here(client, epoch, LOCAL_WITHIN);
-        let leader = || self.load_from_leader(client, epoch);
+        let attempt = || async {
+            match self.load_here(client, epoch, LOCAL_WITHIN).await {
+                Some(session) => Ok(session),
+                None => self.load_from_leader(client, epoch).await,
+            }
+        };
         let too_late = Error::Unknown("loading the client's session timed out");
-        here_or_leader(context, self.partition_of(client), here, leader, too_late).await
+        let calls = &self.inner.partitions.calls;
+        calls
+            .retry(self.partition_of(client), too_late, attempt)
+            .await
     }
 
     /// Reads from the local replica. Returns `None` if there is none, if it is still being copied, or if it lags.
@@ -79,39 +82,30 @@ impl Takeover {
         &self,
         client: &ClientId,
         epoch: Epoch,
-    ) -> Option<Option<StoredSession>> {
-        let parts = &self.inner;
-        let group = group_of(self.partition_of(client));
-        let leader = parts.partitions.leaders.leader(group)?;
-        if leader == parts.partitions.local.node {
-            return None;
-        }
-        let channel = parts.partitions.channels.forwarding(leader);
-        let mut sessions = proto::sessions_client::SessionsClient::new(channel)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let mut request = Request::new(proto::LoadRequest {
+    ) -> Result<Option<StoredSession>, CallError> {
+        let request = proto::LoadRequest {
             client: client.to_string(),
             epoch: epoch.0,
-        });
-        request.set_timeout(parts.partitions.config.for_call(APPLIED_WITHIN));
-        let call = sessions.load(request);
-        let reply = parts
-            .partitions
-            .leaders
-            .while_led_by(group, leader, call)
+        };
+        let calls = &self.inner.partitions.calls;
+        let reply = calls
+            .leader(self.partition_of(client), request, APPLIED_WITHIN)
             .await?;
-        let reply = reply.ok()?.into_inner();
         if reply.session.is_empty() {
-            return Some(None);
+            return Ok(None);
         }
-        StoredSession::decode(reply.session).ok().map(Some)
+        match StoredSession::decode(reply.session) {
+            Ok(session) => Ok(Some(session)),
+            Err(error) => Err(CallError::Failed(Status::internal(error.to_string()))),
+        }
     }
 
     /// Serves a node that cannot read the session from a replica of its own.
-    pub async fn serve_load(
+    pub(crate) async fn serve_load(
         &self,
         request: proto::LoadRequest,
     ) -> Result<proto::LoadReply, Status> {
+        self.inner.partitions.check_formed()?;
         let client = Text::try_from(request.client)
             .map_err(|_| Status::invalid_argument("not a client id"))?;
         let (client, epoch) = (ClientId(client), Epoch(request.epoch));

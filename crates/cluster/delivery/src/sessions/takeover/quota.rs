@@ -7,15 +7,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use magpie_partitions::Timeout;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::interface::group_ids::group_of;
-use magpie_partitions::proto;
-use magpie_rpc::Purpose;
 use magpie_state::partition::PartitionState;
 use magpie_state::{ClientId, NodeId, PartitionId};
-use tonic::{Request, Status};
+use tonic::Status;
 
 use super::Takeover;
+use crate::proto;
 
 /// After this time the local replicas are counted instead: an unresponsive leader must not lock users out.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
@@ -49,29 +49,30 @@ impl Takeover {
                 owner: owner.to_owned(),
                 partitions,
             };
-            let reported = match node == ours {
-                true => None,
-                false => self.ask_owned(node, request.clone()).await.ok(),
-            };
-            reported.unwrap_or_else(|| count_owned(&self.inner.partitions.groups, &request))
+            let within = Timeout::Exact(ANSWER_WITHIN + self.inner.members.idle_commit_time());
+            match self
+                .inner
+                .partitions
+                .calls
+                .node(node, request.clone(), within)
+                .await
+            {
+                Ok(reply) => reply.sessions,
+                Err(_) => count_owned(&self.inner.partitions.groups, &request),
+            }
         });
         let elsewhere: u64 = futures::future::join_all(counts).await.into_iter().sum();
         u64::from(owned).saturating_add(elsewhere) > max
     }
 
-    async fn ask_owned(&self, node: NodeId, request: proto::OwnedRequest) -> Result<u64, Status> {
-        let channel = self.inner.partitions.channels.to(node, Purpose::Control);
-        let mut sessions = proto::sessions_client::SessionsClient::new(channel);
-        let mut request = Request::new(request);
-        request.set_timeout(ANSWER_WITHIN + self.inner.members.idle_commit_time());
-        Ok(sessions.owned(request).await?.into_inner().sessions)
-    }
-
-    /// Serves another node's request to count a user's sessions in the local replicas.
-    pub fn serve_owned(&self, request: &proto::OwnedRequest) -> proto::OwnedReply {
-        proto::OwnedReply {
-            sessions: count_owned(&self.inner.partitions.groups, request),
-        }
+    /// Counts a user's sessions in the local replicas.
+    pub(crate) async fn serve_owned(
+        &self,
+        request: proto::OwnedRequest,
+    ) -> Result<proto::OwnedReply, Status> {
+        self.inner.partitions.check_formed()?;
+        let sessions = count_owned(&self.inner.partitions.groups, &request);
+        Ok(proto::OwnedReply { sessions })
     }
 }
 

@@ -9,14 +9,13 @@ use std::pin::pin;
 use std::time::Duration;
 
 use magpie_partitions::interface::group_ids::group_of;
-use magpie_partitions::proto;
 use magpie_partitions::query::RetryPause;
 use magpie_partitions::stream::{OutboxBatchId, PendingWill};
-use magpie_rpc::Purpose;
-use magpie_state::{ClientId, Epoch, NodeId, PartitionId};
-use tonic::{Request, Status};
+use magpie_state::{ClientId, Epoch, PartitionId};
+use tonic::Status;
 
 use super::Takeover;
+use crate::proto;
 
 /// How long a CONNACK waits at least: longer than it takes to elect a leader.
 const FINISH_WITHIN: Duration = Duration::from_secs(3);
@@ -100,28 +99,22 @@ impl Takeover {
     /// Returns when a batch of an outbox is committed in its target, or the node stops.
     async fn sent(&self, batch: OutboxBatchId) {
         let parts = &self.inner;
-        let group = group_of(batch.source);
+        let request = proto::SentRequest {
+            source: u32::from(batch.source.0),
+            target: u32::from(batch.target.0),
+            seq: batch.seq,
+            index: batch.index,
+        };
         let mut again = RetryPause::new(&parts.partitions.leaders);
         loop {
             if !parts.partitions.outages().until_drained(batch.target).await {
                 return;
             }
-            let is_sent = match parts.partitions.leaders.leader(group) {
-                Some(leader) if leader == parts.partitions.local.node => {
-                    parts.sent.wait(&parts.partitions.groups, batch).await
-                }
-                Some(leader) => {
-                    let asking = self.is_sent_by(leader, batch);
-                    parts
-                        .partitions
-                        .leaders
-                        .while_led_by(group, leader, asking)
-                        .await
-                        == Some(true)
-                }
-                None => false,
-            };
-            if is_sent {
+            let sent = parts
+                .partitions
+                .calls
+                .leader(batch.source, request, ANSWER_WITHIN);
+            if sent.await.is_ok() {
                 return;
             }
             tokio::select! {
@@ -131,24 +124,12 @@ impl Takeover {
         }
     }
 
-    async fn is_sent_by(&self, leader: NodeId, batch: OutboxBatchId) -> bool {
-        let channel = self.inner.partitions.channels.to(leader, Purpose::Waiting);
-        let mut sessions = proto::sessions_client::SessionsClient::new(channel);
-        let mut request = Request::new(proto::SentRequest {
-            source: u32::from(batch.source.0),
-            target: u32::from(batch.target.0),
-            seq: batch.seq,
-            index: batch.index,
-        });
-        request.set_timeout(ANSWER_WITHIN);
-        sessions.sent(request).await.is_ok()
-    }
-
     /// Serves a `Sent` call from a node that has attached a client whose will is in an outbox that this node sends.
-    pub async fn serve_sent(
+    pub(crate) async fn serve_sent(
         &self,
-        request: &proto::SentRequest,
+        request: proto::SentRequest,
     ) -> Result<proto::SentReply, Status> {
+        self.inner.partitions.check_formed()?;
         let partition = |number| {
             let number = u16::try_from(number)
                 .ok()

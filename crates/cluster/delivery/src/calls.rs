@@ -1,0 +1,106 @@
+//! The calls of this crate, and their handlers.
+
+use std::sync::Arc;
+
+use magpie_partitions::Event;
+use magpie_rpc::Handlers;
+use tokio::sync::mpsc;
+
+use crate::direct::link::receiver::LinkReceiver;
+use crate::sessions::takeover::Takeover;
+use crate::{
+    Forwarder, Qos0Buffers, Retained, Sessions, Shares, Subscriptions, queued, retained, sessions,
+    share,
+};
+
+magpie_rpc::messages!(pub(crate) mod proto = "magpie.cluster.v1");
+
+magpie_rpc::calls! {
+    impl Call {
+        RetainedRequest -> RetainedReply = "/magpie.cluster.v1.Partitions/Retained", idempotent();
+        NeededRequest -> NeededReply = "/magpie.cluster.v1.Partitions/Needed", idempotent();
+        FetchRequest -> FetchReply = "/magpie.cluster.v1.Partitions/Fetch", idempotent();
+        QueuedCopiesRequest -> QueuedCopiesReply = "/magpie.cluster.v1.Partitions/QueuedCopies",
+            idempotent();
+        WeighRequest -> WeighReply = "/magpie.cluster.v1.Partitions/Weigh",
+            idempotent(), batched("weigh");
+        SubscribedRequest -> SubscribedReply = "/magpie.cluster.v1.Partitions/Subscribed",
+            idempotent();
+        AwaitRequest -> AwaitReply = "/magpie.cluster.v1.Partitions/Await", idempotent();
+        UnreleasedRequest -> UnreleasedReply = "/magpie.cluster.v1.Partitions/Unreleased",
+            idempotent();
+        FirstAttemptRequest -> FirstAttemptReply = "/magpie.cluster.v1.Partitions/FirstAttempt",
+            idempotent();
+        SettleRetainedRequest -> SettleRetainedReply = "/magpie.cluster.v1.Links/SettleRetained",
+            idempotent();
+        FlushRetainedRequest -> FlushRetainedReply = "/magpie.cluster.v1.Links/FlushRetained",
+            idempotent();
+        SupersedeRequest -> SupersedeReply = "/magpie.cluster.v1.Sessions/Supersede",
+            idempotent(), on(Waiting);
+        LoadRequest -> LoadReply = "/magpie.cluster.v1.Sessions/Load", idempotent();
+        OwnedRequest -> OwnedReply = "/magpie.cluster.v1.Sessions/Owned",
+            idempotent(), on(Control);
+        SentRequest -> SentReply = "/magpie.cluster.v1.Sessions/Sent", idempotent(), on(Waiting);
+        LeftRequest -> LeftReply = "/magpie.cluster.v1.Sessions/Left", idempotent(), on(Waiting);
+        PassedRequest -> PassedReply = "/magpie.cluster.v1.Sessions/Passed",
+            idempotent(), on(Control);
+        SettleQos0Request -> SettleQos0Reply = "/magpie.cluster.v1.Sessions/SettleQos0",
+            idempotent(), on(Waiting);
+    }
+    impl StreamCall {
+        TailRequest -> TailChunk = "/magpie.cluster.v1.Partitions/Tail";
+        DealtRequest -> DealtChunk = "/magpie.cluster.v1.Partitions/Dealt";
+        LinkFrame -> LinkAck = "/magpie.cluster.v1.Links/Link";
+    }
+}
+
+/// The features that serve calls.
+pub struct Served<'a> {
+    /// Serves the links, and the flushes of their retained messages.
+    pub direct: &'a Forwarder,
+    /// The broker's queues for the direct messages of other nodes.
+    pub link_queues: Vec<mpsc::Sender<Event>>,
+    /// Settles the buffered QoS 0 messages.
+    pub qos0: &'a Qos0Buffers,
+    /// Settles the retained QoS 0 messages.
+    pub retained: &'a Retained,
+    /// Serves takeovers.
+    pub sessions: &'a Sessions,
+    /// Serves the assignments of share groups.
+    pub shares: &'a Shares,
+    /// Serves tails and their barrier.
+    pub subscriptions: &'a Subscriptions,
+}
+
+impl Served<'_> {
+    /// Adds the handlers of this crate's calls.
+    pub fn add_handlers(self, handlers: &mut Handlers) {
+        let groups = &Arc::new(self.direct.partitions.groups.clone());
+        handlers.add(groups, queued::fetch::serve);
+        handlers.add(groups, queued::repair::serve);
+        handlers.add(groups, queued::session_size::serve);
+        handlers.add(groups, queued::undelivered::serve::serve);
+        handlers.add(groups, retained::read::serve);
+        handlers.add(groups, sessions::first_attempt::serve);
+        handlers.add(groups, sessions::queued_events::serve);
+        handlers.add(groups, sessions::unreleased::serve);
+        handlers.add(groups, share::sweep::serve_subscribed);
+
+        let takeover = &Arc::new(self.sessions.takeover.clone());
+        handlers.add(takeover, Takeover::serve_left);
+        handlers.add(takeover, Takeover::serve_load);
+        handlers.add(takeover, Takeover::serve_owned);
+        handlers.add(takeover, Takeover::serve_sent);
+        handlers.add(takeover, Takeover::serve_supersede);
+
+        let subscriptions = &Arc::new(self.subscriptions.clone());
+        handlers.add(subscriptions, Subscriptions::serve_passed);
+        handlers.add_stream(subscriptions, Subscriptions::serve_tail);
+        handlers.add_stream(&Arc::new(self.shares.clone()), Shares::serve_assignments);
+        handlers.add(&Arc::new(self.qos0.clone()), Qos0Buffers::serve_settle);
+        handlers.add(&Arc::new(self.retained.clone()), Retained::serve_settle);
+        handlers.add_with_peer(&Arc::new(self.direct.clone()), Forwarder::serve_flush);
+        let receiver = LinkReceiver::new(&self.direct.partitions, self.link_queues);
+        handlers.add_stream(&Arc::new(receiver), LinkReceiver::serve);
+    }
+}
