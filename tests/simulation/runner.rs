@@ -18,9 +18,12 @@ use crate::record::Violation;
 use crate::shrink::shrink;
 use crate::{coverage, growth, self_test, stored};
 
-/// Without options, runs two fixed seeds and the plans in `regressions/`.
+/// Without options, runs a fixed seed and a sample of the plans in `regressions/`.
 #[derive(Parser)]
 struct Args {
+    /// Run two fixed seeds and all plans in `regressions/`. A filter selects among those too
+    #[arg(long, conflicts_with_all = ["seed", "seeds", "seconds", "plan"])]
+    stored: bool,
     /// The first seed
     #[arg(long)]
     seed: Option<u64>,
@@ -184,10 +187,15 @@ fn tests(args: &Args) -> anyhow::Result<impl Iterator<Item = Test> + Send> {
             tests.push(Test::Plan(file.clone()));
             0
         }
-        _ => {
+        _ if args.stored || !args.libtest.filters.is_empty() => {
             tests.push(Test::Runner);
             tests.extend(stored::regressions()?.into_iter().map(Test::Regression));
             2
+        }
+        _ => {
+            tests.push(Test::Runner);
+            tests.extend(stored::sample().into_iter().map(Test::Regression));
+            1
         }
     };
     let first = args.seed.unwrap_or(1);

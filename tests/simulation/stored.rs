@@ -8,9 +8,42 @@ use anyhow::{Context as _, ensure};
 
 use crate::plan::Plan;
 
+/// The stored plans that `cargo test` runs: short ones, which together pass through each subsystem.
+const SAMPLE: [&str; 20] = [
+    "abandoned-connect-takes-effect",
+    "acl-changes-rule-by-rule",
+    "batch-applied-twice",
+    "bridge-overtakes",
+    "clone-fences-the-original",
+    "damaged-payload-skipped",
+    "direct-packet-id-reused",
+    "erased-members-stay",
+    "erasure-misses-a-buffered-reading",
+    "fence-is-abandoned",
+    "late-retained-message-wins",
+    "marker-moves-back",
+    "outage-becomes-dead-letters",
+    "push-cursor-moves-early",
+    "replay-ignores-revocation",
+    "restore-removes-a-delete",
+    "rolled-back-follower-stays-behind",
+    "scheduled-message-repeats",
+    "trim-ignores-a-session",
+    "will-published-twice",
+];
+
+fn directory() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions")
+}
+
+/// The files of the [`SAMPLE`].
+pub(crate) fn sample() -> Vec<PathBuf> {
+    Vec::from(SAMPLE.map(|name| directory().join(format!("{name}.json"))))
+}
+
 /// The files in `regressions/`, sorted by name.
 pub(crate) fn regressions() -> anyhow::Result<Vec<PathBuf>> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions");
+    let dir = directory();
     let mut files = Vec::new();
     for entry in fs::read_dir(&dir).with_context(|| format!("cannot list {}", dir.display()))? {
         files.push(entry?.path());

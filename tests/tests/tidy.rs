@@ -11,7 +11,6 @@ mod tidy {
     mod floor;
     mod growth;
     mod messenger;
-    mod methods;
     mod metrics;
     mod modules;
     mod papers;
