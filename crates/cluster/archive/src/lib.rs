@@ -18,14 +18,15 @@
 //! A sink's backlog is one more series in the same files. The leader sends the page that follows the sink's cursor, without expired and erased messages.
 //! One command then moves the cursor and puts any dead letter into the outbox, and the replicas delete the files below the cursor.
 
-mod calls;
+mod handlers;
 pub mod history;
 mod placement;
+pub mod proto;
 pub mod replica;
 pub mod sinks;
 
-pub use calls::{add_handlers, proto};
 use futures::future::BoxFuture;
+pub use handlers::add_handlers;
 pub use history::completeness::HistoryRange;
 pub use history::fill::AwaitedPartition;
 pub use history::kinds::MessageKinds;

@@ -7,11 +7,11 @@
 //! sessions. A connection begins such a subscription a little later than its stored session, so it commits its own start before it delivers anything
 //! more.
 
-mod calls;
+mod handlers;
 pub mod memberships;
 pub mod notices;
+mod proto;
 pub mod push;
 
-pub use calls::add_handlers;
-use calls::proto;
+pub use handlers::add_handlers;
 pub use memberships::{Hurry, MembershipOutcome, TopicMemberships, WantedTexts};

@@ -108,7 +108,8 @@ impl ChatNotices {
     }
 
     async fn receive(&self, call: &proto::ChatNotices) {
-        let (mut marks, mut activity) = (Vec::new(), Vec::new());
+        let mut marks = Vec::new();
+        let mut activity = Vec::new();
         for (mark, kind) in call.notices.iter().filter_map(decode) {
             activity.extend(kind.map(|kind| ChatActivity {
                 user: mark.user.clone(),
@@ -173,7 +174,12 @@ impl ChatNotices {
                 }),
                 tokio::time::sleep(NOTIFY_EVERY)
             );
-            self.outgoing.lock().sent = last;
+            let mut outgoing = self.outgoing.lock();
+            debug_assert!(
+                outgoing.is_sending && outgoing.sent < last,
+                "one task numbers the calls"
+            );
+            outgoing.sent = last;
         }
     }
 

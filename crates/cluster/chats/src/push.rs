@@ -259,9 +259,10 @@ impl Leader<'_> {
             self.interrupted = None;
             self.lag.set([0]);
             // Keep the cursor recent, or a filter that is added later would cause events for old messages.
-            return match cursor.after < trimmed {
-                true => self.skip(Some(cursor), upto, pace).await,
-                false => Some(()),
+            return if cursor.after < trimmed {
+                self.skip(Some(cursor), upto, pace).await
+            } else {
+                Some(())
             };
         }
         let published = self.publish(cursor, upto, round, read_at).await;
@@ -282,7 +283,8 @@ impl Leader<'_> {
         self.push.partitions.groups.await_time().await;
         let trimmed =
             || Position::end_of(self.group.with_state(PartitionState::trimmed)).clamp(after, upto);
-        let (before, history) = (trimmed(), &self.push.history);
+        let before = trimmed();
+        let history = &self.push.history;
         let now = self.push.partitions.clock.later();
         let source = (self.partition, self.group.applied());
         let reading = round.read_history(history, source, after, before, now);
@@ -332,18 +334,17 @@ impl Leader<'_> {
                 return None;
             }
             let may_wait = Instant::now() < wait_until;
-            let page = match has_room {
-                true => {
-                    recipients::ask(
-                        partitions,
-                        (self.partition, self.group),
-                        rest,
-                        &after,
-                        may_wait,
-                    )
-                    .await
-                }
-                false => None,
+            let page = if has_room {
+                recipients::ask(
+                    partitions,
+                    (self.partition, self.group),
+                    rest,
+                    &after,
+                    may_wait,
+                )
+                .await
+            } else {
+                None
             };
             let Some(mut page) = page else {
                 tokio::time::sleep(LOOK_EVERY).await;

@@ -88,7 +88,8 @@ impl Appends {
                 let _ = answers.send(Err(refusal)).await;
                 return;
             }
-            let (seq, answers) = (batch.seq, answers.clone());
+            let seq = batch.seq;
+            let answers = answers.clone();
             propose_append(&group, index.as_deref(), stream, batch, move |outcome| {
                 let answer = match outcome {
                     Ok(Appended {

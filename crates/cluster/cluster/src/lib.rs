@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `start` | builds the parts, runs them, and stops them |
 //! | `files` | saves open files that another program has deleted |
-//! | `calls`, `appends` | the handlers of other nodes' calls, and the leader's end of their streams |
+//! | `handlers`, `appends` | the handlers of other nodes' calls, and the leader's end of their streams |
 //! | `api` | the [`Cluster`] handle, which no module below names |
 //! | `backup`, `operator` | backups; operators' queries |
 //! | `erasure`, `scheduled` | the removal of erased messages from logs, stores and files; scheduled messages |
@@ -18,12 +18,13 @@
 mod api;
 mod appends;
 mod backup;
-mod calls;
 mod erasure;
 mod files;
+mod handlers;
 mod membership_files;
 mod operator;
 mod permission;
+mod proto;
 mod scheduled;
 mod settings;
 mod start;
@@ -32,7 +33,6 @@ mod withdrawal;
 
 pub use api::{Cluster, Features};
 pub use backup::{Backup, BackupBase, BackupError, BackupStatus, Backups, HistoryPart, WantedPart};
-use calls::proto;
 pub use erasure::Eraser;
 pub use erasure::copies::Copies;
 pub use erasure::pages::{RecordCursor, RecordPage};

@@ -146,7 +146,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
     };
     let cluster = Cluster(OpaqueArc::new(features(parts, &disk)));
     let link_queues = (0..LINK_QUEUES).map(|_| new_queue(LINK_FRAMES)).collect();
-    let handlers = calls::serve(handlers, &cluster, link_queues);
+    let handlers = handlers::serve(handlers, &cluster, link_queues);
     magpie_task::spawn(run(cluster.clone(), disk, listener, handlers));
     Ok((cluster, queues))
 }
@@ -473,7 +473,8 @@ async fn run(cluster: Cluster, disk: OnDisk, listener: TcpListener, handlers: Ar
 async fn keep_reserves(disk: &OnDisk) {
     loop {
         tokio::time::sleep(KEEP_RESERVE_EVERY).await;
-        let (dir, payloads) = (Arc::clone(&disk.dir), disk.stores.payloads.clone());
+        let dir = Arc::clone(&disk.dir);
+        let payloads = disk.stores.payloads.clone();
         // It fails only if it panics, which ends the process.
         let _ = magpie_task::spawn_blocking(move || {
             dir.keep_reserve();

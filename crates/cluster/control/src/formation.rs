@@ -27,13 +27,13 @@ use magpie_state::control::{Member, Settings};
 use magpie_state::{ClusterId, NodeId, Version};
 use magpie_task::{Backoff, OpaqueArc};
 
-use crate::calls::{cluster_of, to_json};
 use crate::follow::Follower;
 use crate::identity_file::{Founding, draw};
 use crate::members::Members;
 use crate::members::hello::{HELLO_WITHIN, NoReply, NodeInfo};
 use crate::placement::voter_count;
 use crate::proto;
+use crate::proto::{cluster_of, to_json};
 use crate::this_node::ThisNode;
 use crate::throttled_log::ThrottledLog;
 
@@ -107,7 +107,8 @@ impl Formation {
                     .iter()
                     .map(|(seed, channel)| self.members.ask_seed(seed, channel));
                 let answers = futures::future::join_all(questions).await;
-                let (mut said, mut silent) = (Vec::new(), Vec::new());
+                let mut said = Vec::new();
+                let mut silent = Vec::new();
                 for (seed, answer) in seeds.iter().zip(answers) {
                     match answer {
                         Ok(answer) => said.push(answer),
@@ -263,7 +264,8 @@ impl Formation {
         if founding.version > self.node.newest() {
             return Err(founding.version.refuses(self.node.newest()));
         }
-        let (file, cluster) = (self.node.file.clone(), founding.cluster);
+        let file = self.node.file.clone();
+        let cluster = founding.cluster;
         self.take_on(cluster, move || file.set_founding(founding))
             .await
     }

@@ -7,7 +7,6 @@ use magpie_state::{Incarnation, NodeId, Version};
 use magpie_task::OpaqueArc;
 use tonic::{Request, Status};
 
-use crate::calls::{from_json, to_json};
 use crate::formation::Formation;
 use crate::formation::announce::Announcer;
 use crate::formation::foreign_seeds::SeedCheck;
@@ -20,6 +19,7 @@ use crate::members::hello::hello;
 use crate::members::relay::Relays;
 use crate::placement::removal::Removal;
 use crate::proto;
+use crate::proto::{from_json, to_json};
 use crate::this_node::ThisNode;
 
 /// Serves nodes that may not be members yet.
@@ -50,11 +50,12 @@ impl FormationService {
     fn caller_member<T>(&self, request: &Request<T>, member: &[u8]) -> Result<Member, Status> {
         let peer = Peer::of(request)?;
         let member: Member = from_json(member)?;
-        match (peer.node, peer.incarnation) == (member.id, member.incarnation) {
-            true => Ok(member),
-            false => Err(Status::invalid_argument(
+        if (peer.node, peer.incarnation) == (member.id, member.incarnation) {
+            Ok(member)
+        } else {
+            Err(Status::invalid_argument(
                 "the member record does not match the caller",
-            )),
+            ))
         }
     }
 
@@ -130,7 +131,9 @@ impl FormationService {
         let Some(holder) = self.holder_of(newcomer) else {
             return Ok(None);
         };
-        let (id, name, address) = (holder.id, &holder.name, &holder.cluster_addr);
+        let id = holder.id;
+        let name = &holder.name;
+        let address = &holder.cluster_addr;
         if holder.state == MemberState::Up {
             return Err(format!(
                 "member {id} has the same address, {address}, and is not declared down yet"
@@ -162,9 +165,10 @@ impl FormationService {
                  this node with the data directory of that member, or give it up with `magpie ctl remove {id} --force`"
             ));
         }
-        match self.holder_of(newcomer) == Some(holder) {
-            true => Ok(Some(id)),
-            false => Err(format!("member {id} has just come back")),
+        if self.holder_of(newcomer) == Some(holder) {
+            Ok(Some(id))
+        } else {
+            Err(format!("member {id} has just come back"))
         }
     }
 
@@ -207,9 +211,10 @@ impl FormationService {
             replaced: self
                 .control
                 .state(|it| it.replaced().iter().map(ToString::to_string).collect()),
-            places: match is_member {
-                true => self.members.places(),
-                false => Vec::new(),
+            places: if is_member {
+                self.members.places()
+            } else {
+                Vec::new()
             },
             is_ready: Some(*self.health.readiness.borrow() == Readiness::Ready),
             required_cluster: self.node.config.cluster_id.clone().unwrap_or_default(),
@@ -279,9 +284,10 @@ impl FormationService {
             member,
             replaces,
             // Data format 1 has no such field.
-            newest: match version.is_first() {
-                true => Version::FIRST,
-                false => newest,
+            newest: if version.is_first() {
+                Version::FIRST
+            } else {
+                newest
             },
         };
         match self.control.propose(join).await {

@@ -105,12 +105,13 @@ impl ControlGroup {
     /// Whether an incarnation is known to be declared down or superseded. Cheap enough to call for every batch.
     pub fn has_ended(&self, id: NodeIncarnation) -> bool {
         let incarnations = self.view.incarnations.load();
-        incarnations
-            .get(&id.node)
-            .is_some_and(|(known, state)| match id.incarnation == *known {
-                true => *state == MemberState::Down,
-                false => id.incarnation.counter <= known.counter,
-            })
+        incarnations.get(&id.node).is_some_and(|(known, state)| {
+            if id.incarnation == *known {
+                *state == MemberState::Down
+            } else {
+                id.incarnation.counter <= known.counter
+            }
+        })
     }
 
     /// The topics whose routes have changed. The node's subscription table records its changes there too.
@@ -265,7 +266,8 @@ impl ControlGroup {
     fn set_doorkeeper(&self) {
         let incarnations = Arc::clone(&self.view.incarnations);
         let format = self.format().clone();
-        let (file, newest) = (self.node.file.clone(), self.node.newest());
+        let file = self.node.file.clone();
+        let newest = self.node.newest();
         self.node.guard.set_doorkeeper(move |peer| {
             if peer.newest < newest && file.is_below_floor() {
                 return Err(String::from(

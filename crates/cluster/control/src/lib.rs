@@ -16,7 +16,7 @@
 //! | `formation` | | forms or joins a cluster, announces each incarnation, and detects foreign seeds |
 //! | `health` | [`Health`], [`Lease`] | readiness, pauses, draining, and whether the node may stop |
 //! | `slowness` | | finds a node that is slow or keeps crashing, and sets it aside |
-//! | `ping`, `calls`, `formation_service`, `membership_service`, `status` | | the calls of other nodes, and the reports of all parts |
+//! | `ping`, `handlers`, `formation_service`, `membership_service`, `status` | | the calls of other nodes, and the reports of all parts |
 //!
 //! A member is its data directory, not its address:
 //!
@@ -33,7 +33,6 @@
 mod access;
 mod archives;
 mod budget;
-mod calls;
 mod disk;
 mod follow;
 mod fork;
@@ -41,6 +40,7 @@ mod formation;
 mod formation_service;
 mod formats;
 mod group;
+mod handlers;
 mod health;
 pub mod identity_file;
 mod members;
@@ -48,6 +48,7 @@ mod membership_service;
 mod ping;
 mod placement;
 mod plane;
+mod proto;
 mod slowness;
 mod status;
 mod this_node;
@@ -57,7 +58,6 @@ mod time;
 pub use access::Access;
 pub use archives::{Archives, Hole, history_dir};
 pub use budget::Budget;
-use calls::proto;
 pub use disk::Disk;
 pub use formats::Formats;
 pub use group::ControlGroup;

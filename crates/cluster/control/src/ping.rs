@@ -211,7 +211,8 @@ impl Pinger {
         caller: NodeIncarnation,
         request: &proto::PingRequest,
     ) -> proto::PingReply {
-        let (peers, hears) = (&self.members.peers, request.hears_callee);
+        let peers = &self.members.peers;
+        let hears = request.hears_callee;
         let unheard = peers.with_contacts(|it| it.handle_call(caller.node, hears, Instant::now()));
         let control_applied = *self.control.applied().borrow();
         let incarnation = self.node.identity.incarnation;

@@ -284,7 +284,7 @@ impl ControlPlane {
             pinger: self.pinger(),
         };
         let mut handlers = self.registry.serve(&self.node.guard);
-        crate::calls::add_handlers(&mut handlers, for_strangers, for_members);
+        crate::handlers::add_handlers(&mut handlers, for_strangers, for_members);
         handlers
     }
 }

@@ -29,8 +29,9 @@
 //! A tail whose replica has installed a snapshot reads the gap from the leader. If those messages have left the log, persistent sessions read the kept
 //! rows, and other subscribers are disconnected.
 
-mod calls;
 pub mod direct;
+mod handlers;
+mod proto;
 pub mod qos0;
 pub mod queued;
 pub mod retained;
@@ -39,9 +40,8 @@ pub mod share;
 pub mod subscriptions;
 pub mod tail;
 
-pub use calls::Served;
-use calls::proto;
 pub use direct::forwarder::Forwarder;
+pub use handlers::Served;
 pub use qos0::{Qos0Buffers, Qos0Copies};
 pub use queued::Queued;
 pub use queued::fetch::{Fetch, Fetched};

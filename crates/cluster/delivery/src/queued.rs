@@ -61,7 +61,8 @@ impl Queued {
             control,
             members,
         } = self.clone();
-        let (stop, trims) = (partitions.stop.clone(), Default::default());
+        let stop = partitions.stop.clone();
+        let trims = Default::default();
         magpie_task::spawn(
             retention::Retention {
                 partitions,

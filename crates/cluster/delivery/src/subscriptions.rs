@@ -83,7 +83,8 @@ impl Subscriptions {
     pub fn take_tail(&self, partition: PartitionId) -> Tail {
         let passed = self.tails().untaken.lock()[usize::from(partition.0)].take();
         let passed = passed.expect("a tail has one consumer");
-        let (feeds, interest) = (self.feeds.clone(), self.tails().interest.clone());
+        let feeds = self.feeds.clone();
+        let interest = self.tails().interest.clone();
         Tail::new(partition, self.partitions.clone(), feeds, interest, passed)
     }
 

@@ -199,7 +199,8 @@ impl Tail {
             self.interest.set_remote(partition, 0, 0);
         }
         let from = self.position.map_or(0, |position| position + 1);
-        let (leaders, group) = (&self.partitions.leaders, group_of(partition));
+        let leaders = &self.partitions.leaders;
+        let group = group_of(partition);
         let leader = leaders.leader(group);
         let elsewhere = leader.filter(|leader| *leader != self.partitions.local.node);
         // Only a leader on another node can be asked. If this node leads, a gap cannot be filled; if no leader is known, wait.

@@ -111,6 +111,10 @@ impl Partitions {
 
     /// Starts the streams. Called once, when the cluster has reached the floor of the data format.
     pub fn form(&self, format: ClusterFormat, fatal: FatalSwitch) {
+        debug_assert!(
+            !self.is_formed(),
+            "a second stream would repeat sequence numbers"
+        );
         let start = |it| Stream::start(it, self.clone(), format.clone(), fatal.clone());
         self.streams.get_or_init(|| self.all().map(start).collect());
     }

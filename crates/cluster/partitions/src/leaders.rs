@@ -150,6 +150,10 @@ fn put(
         confirmed,
     };
     let before = known.insert(group, led);
+    debug_assert!(
+        before.is_none_or(|it| it.term <= term && it.confirmed <= confirmed),
+        "late news neither lowers a term nor takes back a confirmation"
+    );
     before.is_none_or(|before| before.leader != leader)
 }
 

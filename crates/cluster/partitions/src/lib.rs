@@ -13,23 +13,23 @@
 extern crate self as magpie_partitions;
 
 mod bulk;
-mod calls;
 pub mod clock;
 mod config;
 pub mod groups;
 mod handle;
+mod handlers;
 pub mod index;
 pub mod interface;
 pub mod leader_gauges;
 pub mod leaders;
 pub mod outages;
+pub mod proto;
 pub mod query;
 pub mod read_index;
 pub mod replica_task;
 mod shared_records;
 pub mod stream;
 
-pub use calls::proto;
 pub use config::erasure_schedule::OldPass;
 pub use config::settings::{ClusterSettings, RetentionRule};
 pub use config::{Config, ConfigError};

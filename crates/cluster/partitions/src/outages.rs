@@ -242,6 +242,10 @@ impl Outages {
     /// This node knows all erasures up to `index`.
     pub(crate) fn end_lag(&self, partition: PartitionId, index: u64) {
         self.change(|table| {
+            debug_assert!(
+                table.lagging.contains(&partition),
+                "only the task that began a lag ends it"
+            );
             self.0.outdated_upto[usize::from(partition.0)].store(index, Ordering::Relaxed);
             table.lagging.remove(&partition)
         });

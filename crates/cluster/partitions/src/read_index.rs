@@ -88,7 +88,8 @@ impl ReadIndexes {
 pub(crate) async fn judge_replicas(partitions: Partitions) {
     let Partitions { groups, stop, .. } = &partitions;
     let judge = |partition: PartitionId, group: Partition| {
-        let (groups, index) = (groups.clone(), partitions.read_indexes(partition).clone());
+        let groups = groups.clone();
+        let index = partitions.read_indexes(partition).clone();
         async move {
             // On a timeout this task ends, and `tend` restarts it.
             let Some(committed) = index.ask_despite_outage().await else {

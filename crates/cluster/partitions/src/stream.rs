@@ -2,7 +2,7 @@
 //!
 //! Submitted records are grouped into numbered batches, and the partition accepts each number once and in order. So a retry, a leader
 //! change or a lost response causes neither duplicates nor reordering. `sender` sends the batches to the current leader, where
-//! `cluster/services/partitions.rs` receives them and `append` proposes them. The stream reports outcomes; the broker decides what to
+//! `cluster/appends.rs` receives them and `append` proposes them. The stream reports outcomes; the broker decides what to
 //! acknowledge.
 //!
 //! While the partition is [unavailable](crate::outages), submissions fail at once. The batches that were already built are still sent.
@@ -17,20 +17,19 @@ mod sender;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+pub use append::{Appended, PendingWill, check, propose_append};
+use held::Held;
 use magpie_raft::ClusterFormat;
 use magpie_state::partition::{Attached, Rejection};
 use magpie_state::{ClientId, EncodedRecords, PartitionId, Record};
+use overdue::Overdue;
+use refusals::MemoryRefusals;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 use crate::interface::status::fatal_switch::FatalSwitch;
 use crate::outages::Outages;
 use crate::{Committed, Error, Exception, Partitions, Submitted};
-use held::Held;
-use overdue::Overdue;
-use refusals::MemoryRefusals;
-
-pub use append::{Appended, PendingWill, check, propose_append};
 
 const LOG: &str = "magpie_cluster::stream";
 
@@ -173,7 +172,8 @@ impl Stream {
             Arc::clone(&overdue),
             progress,
         );
-        let (refusals, rider) = (Arc::clone(&sender.refusals), Arc::clone(&sender.rider));
+        let refusals = Arc::clone(&sender.refusals);
+        let rider = Arc::clone(&sender.rider);
         magpie_task::spawn(sender.run());
         Self {
             partition,
@@ -198,8 +198,10 @@ impl Stream {
 
     /// Resolves when the batches that are in flight now have been answered, the stream has ended, or its partition is unavailable.
     pub fn in_flight(&self) -> impl Future<Output = ()> + use<> {
-        let (mut batches, built) = (self.batches.clone(), self.batches.borrow().built);
-        let (outages, partition) = (self.outages.clone(), self.partition);
+        let mut batches = self.batches.clone();
+        let built = self.batches.borrow().built;
+        let outages = self.outages.clone();
+        let partition = self.partition;
         async move {
             let answered = async { drop(batches.wait_for(|it| it.answered >= built).await) };
             let _ = outages.during(partition, answered).await;
@@ -282,7 +284,8 @@ impl Stream {
     /// Records of a newer data format than the cluster's end as [`Done::NotProposed`]. They must be refused here: the leader does not decode
     /// them, and could not drop a batch without leaving a gap in the stream.
     pub async fn submit(&self, records: Records, done: OnDone) -> Result<(), Stopping> {
-        let (bytes, needed) = (records.encoded.size(), records.encoded.version());
+        let bytes = records.encoded.size();
+        let needed = records.encoded.version();
         if needed > self.format.get() {
             tracing::debug!(target: LOG, %needed, "refused records of a newer data format");
             done(Done::NotProposed);

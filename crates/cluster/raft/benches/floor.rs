@@ -21,7 +21,9 @@ use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming};
 
-magpie_rpc::messages!(pub mod proto = "magpie.raft.v1");
+#[allow(dead_code, reason = "the benchmark uses only appends")]
+#[path = "../src/proto.rs"]
+mod proto;
 
 const SECONDS: u32 = 5;
 const PAGE: [u8; 4096] = [1; 4096];
@@ -41,7 +43,8 @@ impl Log {
         (0..PAGES).for_each(&write);
         let (appends, mut queued) = mpsc::channel::<oneshot::Sender<()>>(1024);
         std::thread::spawn(move || {
-            let (mut page, mut batch) = (0, Vec::new());
+            let mut page = 0;
+            let mut batch = Vec::new();
             while queued.blocking_recv_many(&mut batch, 1024) > 0 {
                 page += 1;
                 write(page);
@@ -110,7 +113,8 @@ async fn follow(log: Log) {
 }
 
 async fn lead(log: Log, rate: u32) {
-    let (mut processes, mut links) = (Vec::new(), Vec::new());
+    let mut processes = Vec::new();
+    let mut links = Vec::new();
     for _ in 0..2 {
         let mut command = Command::new(env::current_exe().unwrap());
         let command = command.arg("follow").stdin(Stdio::piped());
@@ -132,7 +136,8 @@ async fn lead(log: Log, rate: u32) {
     };
     let pids = processes.iter().map(std::process::Child::id);
     let pids = Vec::from_iter(pids.chain([std::process::id()]));
-    let (before, commits) = (usage(&pids), rate * SECONDS);
+    let before = usage(&pids);
+    let commits = rate * SECONDS;
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate);
     for _ in 0..commits {
         ticks.tick().await;
@@ -144,7 +149,8 @@ async fn lead(log: Log, rate: u32) {
     }
     let after = usage(&pids);
     let each = |at: usize| (after[at] - before[at]) as f64 / f64::from(commits);
-    let (micros, switches) = (each(0) / 1000.0, each(2));
+    let micros = each(0) / 1000.0;
+    let switches = each(2);
     println!("{rate} commits a second: {micros:.0} µs of CPU and {switches:.1} wake-ups each");
     for mut process in processes {
         process.wait().unwrap();

@@ -109,7 +109,9 @@ async fn main() {
         .filter_map(|arg| arg.parse().ok())
         .collect();
     let number = |at: usize, default| numbers.get(at).copied().unwrap_or(default);
-    let (bytes, inflight, seconds) = (number(0, 256), number(1, 512), number(2, 5));
+    let bytes = number(0, 256);
+    let inflight = number(1, 512);
+    let seconds = number(2, 5);
     let dir = tempfile::tempdir_in(".").unwrap();
     let directory = Directory::default();
     let mut groups = Vec::new();
@@ -131,10 +133,12 @@ async fn main() {
     let window = Arc::new(Semaphore::new(usize::try_from(inflight).unwrap()));
     let latencies = Arc::new(Mutex::new(Vec::new()));
     let failed = Arc::new(AtomicU64::new(0));
-    let (begun, cpu_before) = (Instant::now(), cpu());
+    let begun = Instant::now();
+    let cpu_before = cpu();
     while begun.elapsed() < Duration::from_secs(seconds) {
         let permit = Arc::clone(&window).acquire_owned().await.unwrap();
-        let (latencies, failed) = (Arc::clone(&latencies), Arc::clone(&failed));
+        let latencies = Arc::clone(&latencies);
+        let failed = Arc::clone(&failed);
         let at = Instant::now();
         leader
             .submit(command.clone(), move |outcome| {
@@ -150,7 +154,8 @@ async fn main() {
     }
     let all = u32::try_from(inflight).unwrap();
     let _idle = window.acquire_many(all).await.unwrap();
-    let (elapsed, used) = (begun.elapsed(), cpu() - cpu_before);
+    let elapsed = begun.elapsed();
+    let used = cpu() - cpu_before;
     let mut latencies = std::mem::take(&mut *latencies.lock());
     latencies.sort_unstable();
     let count = latencies.len();

@@ -16,13 +16,6 @@ use tonic::Status;
 use super::proto::{
     AppendReply, AppendRequest, Heartbeat, HeartbeatResult, HeartbeatsRequest, LogId,
 };
-use crate::proto;
-
-magpie_rpc::calls! {
-    impl StreamCall {
-        HeartbeatsRequest -> HeartbeatsReply = "/magpie.raft.v1.Raft/StreamHeartbeats";
-    }
-}
 
 /// How long a round waits for its heartbeats. Later ones are sent alone.
 const GATHER_WITHIN: Duration = Duration::from_millis(2);
@@ -166,6 +159,11 @@ impl Drop for Follower {
 impl Batch {
     /// A follower gives a group less time in a batch than alone. So unless the batch `is_periodic`, a heartbeat that was left out is sent again.
     async fn send(self, all: Arc<Heartbeats>, within: Duration, is_periodic: bool) {
+        debug_assert_eq!(
+            self.heartbeats.len(),
+            self.replies.len(),
+            "results are matched by their order"
+        );
         let heartbeats = self.heartbeats;
         let request = HeartbeatsRequest {
             heartbeats,

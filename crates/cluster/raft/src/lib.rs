@@ -34,6 +34,7 @@ mod metrics;
 mod offline;
 mod pinned;
 mod proposal;
+mod proto;
 mod reach;
 mod read_index;
 mod read_log;
@@ -73,8 +74,6 @@ pub use rollback::Fork;
 pub use row::StoredRow;
 pub use service::Registry;
 pub use stored::{RawAccess, Stored};
-
-magpie_rpc::messages!(mod proto = "magpie.raft.v1");
 
 #[cfg(test)]
 mod tests;

@@ -30,7 +30,6 @@ use super::entry::Types;
 use super::lineage::Lineage;
 use super::proto::{LineagesReply, LineagesRequest};
 use super::service::Registry;
-use crate::proto;
 
 /// For this long, one comparison with a node serves all groups that it leads.
 const COMPARISON_LASTS: Duration = Duration::from_secs(1);
@@ -70,14 +69,6 @@ impl Participation {
 
     fn end(&self, fork: Fork) {
         self.fork.send_modify(|it| *it = it.or(Some(fork)));
-    }
-}
-
-// A node that was declared down is served too. It may have to catch up before it can learn of that.
-magpie_rpc::calls! {
-    impl Call {
-        LineagesRequest -> LineagesReply = "/magpie.raft.v1.Lineages/List",
-            idempotent(), for_strangers();
     }
 }
 

@@ -197,7 +197,8 @@ impl NetStreamAppend<Types> for MemberClient {
             // openraft sends each heartbeat as a stream of one request, for which a unary call is enough.
             // It sends no other heartbeat until this one has ended, so a lost reply must be given up well within the lease.
             // openraft's own deadline of one interval would fail every heartbeat on a slower link.
-            let (this, within) = (&*self, self.config.call_within);
+            let this = &*self;
+            let within = self.config.call_within;
             let results = input.then(move |request| async move {
                 let reply = tokio::time::timeout(within, this.heartbeat(wire::append(request)))
                     .await

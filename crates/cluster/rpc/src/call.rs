@@ -81,7 +81,7 @@ impl Method {
     }
 }
 
-/// Implements [`Call`] or [`StreamCall`] for the messages in the module `proto`. The functions of
+/// Implements [`Call`] or [`StreamCall`] for a crate's requests. The functions of
 /// [`Method`] may follow each path:
 ///
 /// ```text
@@ -96,23 +96,22 @@ macro_rules! calls {
     ($(impl $kind:ident {
         $($request:ident -> $reply:ident = $path:literal $(, $property:ident($($value:expr)?))*;)*
     })*) => {
-        $($(impl $crate::$kind for proto::$request {
+        $($(impl $crate::$kind for $request {
             const METHOD: &$crate::Method = {
                 #[allow(unused_imports, reason = "most calls name no purpose")]
                 use $crate::Purpose::*;
                 &$crate::Method::new($path)$(.$property($($value)?))*
             };
-            type Reply = proto::$reply;
+            type Reply = $reply;
         })*)*
     };
 }
 
-/// Declares the module `proto`, with the code that the crate's build script has generated for a
-/// package.
+/// Imports the code that the crate's build script has generated for a package.
 #[macro_export]
 macro_rules! messages {
-    ($visibility:vis mod proto = $package:literal) => {
-        /// The messages of this crate's files in `/proto`, which document them.
+    ($visibility:vis use $package:literal) => {
+        $visibility use generated::*;
         #[allow(
             missing_docs,
             unreachable_pub,
@@ -124,7 +123,7 @@ macro_rules! messages {
             clippy::use_self,
             reason = "generated code"
         )]
-        $visibility mod proto {
+        mod generated {
             include!(concat!(env!("OUT_DIR"), "/", $package, ".rs"));
         }
     };

@@ -114,7 +114,8 @@ impl Guard {
     /// Compares the secrets that an accepted call has presented with this node's current ones.
     #[must_use]
     pub fn compare_secrets<T>(&self, request: &Request<T>) -> PeerSecrets {
-        let (own, metadata) = (self.inner.identity.secrets.load(), request.metadata());
+        let own = self.inner.identity.secrets.load();
+        let metadata = request.metadata();
         let first = metadata.get(SECRET);
         PeerSecrets {
             is_first_equal: first.is_some_and(|it| own.first.matches(it.as_encoded_bytes())),
@@ -221,9 +222,10 @@ impl Guard {
         let secrets = &self.inner.identity.secrets;
         let is_accepted = secrets.load().accept(presented.clone());
         if let Some(connection) = request.extensions().get::<Arc<Connection>>() {
-            match is_accepted {
-                true => self.inner.admitted.record(connection, presented, secrets),
-                false => connection.refused(),
+            if is_accepted {
+                self.inner.admitted.record(connection, presented, secrets)
+            } else {
+                connection.refused()
             }
         }
         is_accepted

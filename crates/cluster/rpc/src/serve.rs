@@ -92,7 +92,8 @@ async fn accept(
             Backoff::Background.pause().await;
             continue;
         };
-        let (tls, sender) = (tls.clone(), sender.clone());
+        let tls = tls.clone();
+        let sender = sender.clone();
         magpie_task::spawn(async move {
             let _permit = permit;
             let _ = stream.set_nodelay(true);

@@ -19,6 +19,7 @@ pub(super) fn read<B>(
     bookmarks: &mut Bookmarks,
     mut visit: impl FnMut(&Found<'_>) -> ControlFlow<B>,
 ) -> Result<Option<B>, Error> {
+    debug_assert_eq!(rules.len(), views.len());
     if rules.len() == 1 || rules.iter().all(|it| it.qos0.is_empty()) {
         return newest_first(views, topic, span, bookmarks, visit);
     }
@@ -39,6 +40,7 @@ pub(super) fn read<B>(
         )? {
             return Ok(Some(result));
         }
+        debug_assert!(above < span.upto, "each range ends before the previous one");
         span.upto = above;
     }
     Ok(None)

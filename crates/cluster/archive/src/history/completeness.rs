@@ -128,7 +128,8 @@ impl Completeness {
 
 /// Whether `wide` matches every topic that `narrow` matches. Both overlap one filter, so they agree on topics that begin with `$`.
 fn covers(wide: &TopicFilter, narrow: &TopicFilter) -> bool {
-    let (mut wide, mut narrow) = (wide.levels(), narrow.levels());
+    let mut wide = wide.levels();
+    let mut narrow = narrow.levels();
     loop {
         match (wide.next(), narrow.next()) {
             (Some("#"), _) | (None, None) => return true,
@@ -186,10 +187,8 @@ mod tests {
             last_missing: Position(1),
             gaps: vec![HistoryGap::new(Position(10), Position(20), None, 500)],
         };
-        let (all, it) = (
-            HistoryWindow::ALL,
-            Completeness::of_rule(&rule, &extent, 1000),
-        );
+        let all = HistoryWindow::ALL;
+        let it = Completeness::of_rule(&rule, &extent, 1000);
         assert_eq!(
             (it.floor.0, it.floor_ms, it.complete_from_ms()),
             (1, 5, 500)

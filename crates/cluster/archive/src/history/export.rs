@@ -61,13 +61,12 @@ pub(crate) async fn serve(
     };
     if request.after.is_none() {
         // One piece for each run keeps the sizes of the files, and the periods after which they expire.
-        match request.is_newest_first {
-            true => {
-                span.above = view
-                    .last_piece(span)
-                    .map_or(span.above, |piece| piece.above)
-            }
-            false => span.upto = view.first_piece(span).map_or(span.upto, |piece| piece.upto),
+        if request.is_newest_first {
+            span.above = view
+                .last_piece(span)
+                .map_or(span.above, |piece| piece.above)
+        } else {
+            span.upto = view.first_piece(span).map_or(span.upto, |piece| piece.upto);
         }
         (reply.above, reply.upto) = (span.above, span.upto);
     }

@@ -61,10 +61,8 @@ impl History {
                     "the body is not from `magpie ctl restore-history` of this release".to_owned(),
                 )
             })?;
-            let (partition, is_status) = (
-                PartitionId(request.partition as u16),
-                request.step.is_none(),
-            );
+            let partition = PartitionId(request.partition as u16);
+            let is_status = request.step.is_none();
             let mut reply = match request.step {
                 Some(_) if request.partitions != u32::from(partitions) => reply(
                     Outcome::Refused,
@@ -177,10 +175,8 @@ pub(crate) async fn serve(
     groups: &Groups,
     request: HistoryFillRequest,
 ) -> Result<HistoryFillReply, Status> {
-    let (partition, archive) = (
-        partition_id(request.partition)?,
-        archive_of(groups, request.partition)?,
-    );
+    let partition = partition_id(request.partition)?;
+    let archive = archive_of(groups, request.partition)?;
     follow(
         &archive,
         archive.group.read_index().await.map_err(unavailable)?,

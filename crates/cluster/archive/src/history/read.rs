@@ -124,13 +124,14 @@ fn decode_all(
     let pages = pages.ok_or(Error::NotProposed(
         "a replica returned history that cannot be read",
     ))?;
-    match pages
+    if pages
         .iter()
         .zip(selections)
         .any(|(page, it)| page.is_awaited && page.count == 0 && !it.accepts_awaited)
     {
-        true => Err(Error::NotProposed(HISTORY_AWAITED)),
-        false => Ok(pages),
+        Err(Error::NotProposed(HISTORY_AWAITED))
+    } else {
+        Ok(pages)
     }
 }
 

@@ -93,7 +93,8 @@ impl HistoryTasks {
             let series = Arc::clone(&rule.series);
             let saved = in_turn(&self.rewrites, move || series.salvage(hole)).await?;
             magpie_metrics::HISTORY_LOSSES_TOTAL.increment(1);
-            let (above, upto) = (Position(hole.above), Position(hole.upto));
+            let above = Position(hole.above);
+            let upto = Position(hole.upto);
             tracing::error!(target: LOG, %partition, filters = ?rule.spec.filters, %above, %upto, saved, "no replica has an intact copy of this history or sink backlog; the unreadable part is lost");
         }
         Ok(())
@@ -169,13 +170,15 @@ impl HistoryTasks {
             (request.above, request.upto, request.after) = (piece.above, piece.upto, reply.next);
             let bytes = reply.entries.len() as u64;
             magpie_metrics::HISTORY_REPAIRED_BYTES_TOTAL.increment(bytes);
-            let (series, is_last) = (Arc::clone(&rule.series), request.after.is_none());
+            let series = Arc::clone(&rule.series);
+            let is_last = request.after.is_none();
             fill = blocking(move || {
                 let mut fill = fill.map_or_else(|| series.fill(piece), Ok)?;
                 fill.push(&reply.entries)?;
-                match is_last {
-                    true => fill.finish().map(|()| None),
-                    false => Ok(Some(fill)),
+                if is_last {
+                    fill.finish().map(|()| None)
+                } else {
+                    Ok(Some(fill))
                 }
             })
             .await?;
@@ -248,15 +251,17 @@ pub(super) async fn read_page(
             ..Selection::of(span)
         };
         // Erased messages count too, so that a page takes bounded time even if it skips them all.
-        let (mut block, mut erased_bytes) = (BlockWriter::default(), 0);
+        let mut block = BlockWriter::default();
+        let mut erased_bytes = 0;
         let next = scan(&[view], selection, |found| {
             match form(found) {
                 Some(entry) => block.push(&entry),
                 None => erased_bytes += found.bytes(),
             }
-            match block.bytes().len() + erased_bytes >= PAGE_BYTES.get() {
-                true => ControlFlow::Break(cursor_at(found)),
-                false => ControlFlow::Continue(()),
+            if block.bytes().len() + erased_bytes >= PAGE_BYTES.get() {
+                ControlFlow::Break(cursor_at(found))
+            } else {
+                ControlFlow::Continue(())
             }
         })?;
         Ok((block.finish().into(), next))

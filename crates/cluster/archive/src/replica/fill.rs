@@ -37,10 +37,8 @@ struct OpenPiece {
 impl Archive {
     /// Takes one page of a piece. Repeating a page does no harm.
     pub async fn fill(&self, series: Arc<Series>, page: HistoryFillPage) -> Result<Outcome, Error> {
-        let (piece, mut filling) = (
-            page.piece.unwrap_or_default(),
-            Arc::clone(&self.filling).lock_owned().await,
-        );
+        let piece = page.piece.unwrap_or_default();
+        let mut filling = Arc::clone(&self.filling).lock_owned().await;
         let is_own = |it: &OpenPiece| (it.token, it.piece) == (page.token, piece);
         match &filling.open {
             Some(open) if is_own(open) && open.next == page.number => {}
@@ -94,15 +92,14 @@ impl Archive {
                     );
                 }
             }
-            match page.is_last {
-                true => open.fill.finish()?,
-                false => {
-                    filling.open = Some(OpenPiece {
-                        next: open.next + 1,
-                        written_at: now,
-                        ..open
-                    })
-                }
+            if page.is_last {
+                open.fill.finish()?
+            } else {
+                filling.open = Some(OpenPiece {
+                    next: open.next + 1,
+                    written_at: now,
+                    ..open
+                })
             }
             Ok(Outcome::Done)
         })
@@ -135,10 +132,8 @@ impl Archive {
         &self,
         (filter, last_key): &mut (DigestFilter, Vec<u8>),
     ) -> Result<(), Error> {
-        let (pages, index) = (
-            PartitionState::ERASURE_PAGES,
-            self.group.with_state(|it| it.erasure_record().changed_at()),
-        );
+        let pages = PartitionState::ERASURE_PAGES;
+        let index = self.group.with_state(|it| it.erasure_record().changed_at());
         let unreadable = |source| Error::Io {
             path: "the record of erasures".into(),
             source,

@@ -138,7 +138,8 @@ impl<'a> Delivery<'a> {
         let mut link = sender.link(self.partition.0);
         let mut applied = self.archive.group.watch_applied();
         while !self.outlet.is_closed() {
-            let (began, upto) = (Instant::now(), *applied.borrow_and_update());
+            let began = Instant::now();
+            let upto = *applied.borrow_and_update();
             match self
                 .deliver_page(&mut link, sender.batch_max(), upto)
                 .await?
@@ -182,7 +183,8 @@ impl<'a> Delivery<'a> {
             Err(error) => return Some(Next::Retry(format!("cannot read the backlog: {error}"))),
         };
         (self.window_end, self.omitted_in_page) = (page.window_end(), SinkOmissions::default());
-        let (read_at, mut done) = (Instant::now(), 0);
+        let read_at = Instant::now();
+        let mut done = 0;
         while done < page.len() {
             if outlet.is_closed() || (done > 0 && read_at.elapsed() > PAGE_LIFETIME) {
                 return Some(Next::Continue);
@@ -224,12 +226,11 @@ impl<'a> Delivery<'a> {
             let is_examined = link.suspects(&events[0]);
             let events = if is_examined { &events[..1] } else { events };
             let sending = async {
-                match is_examined {
-                    true => {
-                        link.examine(&self.backlog(&page, done, &events[0], upto).await)
-                            .await
-                    }
-                    false => link.send(events).await,
+                if is_examined {
+                    link.examine(&self.backlog(&page, done, &events[0], upto).await)
+                        .await
+                } else {
+                    link.send(events).await
                 }
             };
             let Some(Outcome { accepted, failure }) = self.unless_skipped(sending).await else {
@@ -315,7 +316,8 @@ impl<'a> Delivery<'a> {
 
     /// The `next` message, which is the page's event `done`, and some that follow it without a gap.
     async fn backlog(&self, page: &Page, done: usize, next: &Event, upto: u64) -> Vec<Event> {
-        let (mut later, mut cursor) = (Vec::new(), page.end.clone());
+        let mut later = Vec::new();
+        let mut cursor = page.end.clone();
         while cursor.done < upto
             && later.len() < PAGES_AHEAD
             && let Ok(page) = self.read(cursor, 0, upto, 1).await
@@ -505,7 +507,8 @@ impl<'a> Delivery<'a> {
     }
 
     async fn commit(&mut self, rejected: u64, dead_letter: Option<Arc<Message>>) -> Option<()> {
-        let (group, id) = (&self.archive.group, self.outlet.sink.id);
+        let group = &self.archive.group;
+        let id = self.outlet.sink.id;
         let step = SinkStep {
             sink: id,
             from: self.committed.clone(),

@@ -176,7 +176,8 @@ pub(super) fn note<R>(archive: &Archive, id: u64, access: impl FnOnce(&mut SinkN
 fn report_on(archive: &Archive, sink: &SinkProgress) -> proto::SinkReport {
     let notes = note(archive, sink.id, |notes| notes.clone());
     let series = archive.store.series(sink.series_id());
-    let (buffered, view) = (series.buffered_bytes() as u64, series.view());
+    let buffered = series.buffered_bytes() as u64;
+    let view = series.view();
     // The progress must be at least as new as the view, which lacks the messages that were delivered meanwhile.
     let newer = (archive.group).with_state(|state| state.sink(sink.id).cloned());
     let sink = newer.as_ref().unwrap_or(sink);

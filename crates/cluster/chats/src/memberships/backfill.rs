@@ -74,9 +74,10 @@ impl TopicMemberships {
         while let Some(from) = next {
             let names;
             (names, next) = group.with_state(|state| list(state, from, STEP.get()));
-            match names.is_empty() {
-                true => tokio::task::yield_now().await,
-                false => self.step(partition, group, step(names)).await?,
+            if names.is_empty() {
+                tokio::task::yield_now().await
+            } else {
+                self.step(partition, group, step(names)).await?
             }
         }
         Some(())

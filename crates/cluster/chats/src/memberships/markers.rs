@@ -77,8 +77,10 @@ impl TopicMemberships {
         hurry: Option<Hurry>,
     ) -> BoxFuture<'_, Result<Option<MarkedMembership>, Error>> {
         Box::pin(async move {
-            let (user, chat) = (mark.user.clone(), mark.chat.clone());
-            let (read, partitions) = (mark.read.unwrap_or(Position::START), &self.partitions);
+            let user = mark.user.clone();
+            let chat = mark.chat.clone();
+            let read = mark.read.unwrap_or(Position::START);
+            let partitions = &self.partitions;
             let Outcome { index, exception } = match (hurry, mark.muted_until_ms) {
                 (Some(hurry), None) => {
                     let rounds = &self.marker_rounds;

@@ -121,7 +121,8 @@ impl TopicMemberships {
                 let pages = try_join_all(Vec::from_iter(reads)).await?;
                 Ok::<_, Error>(Vec::from_iter(pages.into_iter().flat_map(|(_, page)| page)))
             };
-            let (mut all, mut unread) = (Vec::new(), Vec::from_iter(self.partitions.all()));
+            let mut all = Vec::new();
+            let mut unread = Vec::from_iter(self.partitions.all());
             // The partition of a chat knows where it has members. A local replica of it spares a round trip, if it is current.
             if filter.is_exact() {
                 let own = partition_of(filter.as_str(), self.partitions.count());

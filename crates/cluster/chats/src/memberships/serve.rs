@@ -50,7 +50,8 @@ pub(crate) async fn serve(
         counted = (more == step).then_some(last);
         tokio::task::yield_now().await;
     }
-    let (after, limit) = (&request.after, request.limit as usize);
+    let after = &request.after;
+    let limit = request.limit as usize;
     Ok(group.with_state(|state| {
         let mut found = match (&request.user, &request.filter) {
             (Some(user), Some(filter)) => Vec::from_iter(state.memberships().get(user, filter)),

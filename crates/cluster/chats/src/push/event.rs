@@ -133,7 +133,8 @@ pub(super) fn compose(
         clients: 0,
         next: page.next.clone(),
     };
-    let (mut rest, mut bytes) = (&page.recipients[..], 0);
+    let mut rest = &page.recipients[..];
+    let mut bytes = 0;
     let id_of = |it: Position| MessageId::new(partition.0, it.0, mark).to_string();
     let mention = |it: &Recipient| {
         let summary = summaries[it.message as usize].mention_of(it)?;
@@ -200,7 +201,8 @@ pub(super) fn compose(
             continue;
         }
         if rest.first().is_none_or(|it| it.message as usize > at) {
-            let (message, client) = (at + 1, String::new());
+            let message = at + 1;
+            let client = String::new();
             if !rest.is_empty() || broadcasts.peek().is_some() {
                 events.next = Place { message, client };
             }

@@ -142,7 +142,9 @@ pub(super) async fn ask(
     after: &str,
     may_wait: bool,
 ) -> Option<Page> {
-    let (mut messages, mut bytes, mut cut) = (Vec::new(), 0, None);
+    let mut messages = Vec::new();
+    let mut bytes = 0;
+    let mut cut = None;
     for Summary {
         newest,
         by_membership,
@@ -171,9 +173,10 @@ pub(super) async fn ask(
         let message = proto::NewestMessage {
             topic: newest.topic.as_str().to_owned(),
             position: newest.position.0,
-            publisher: match by_membership {
-                true => sender.as_deref().unwrap_or_default().to_owned(),
-                false => newest.publisher.to_string(),
+            publisher: if *by_membership {
+                sender.as_deref().unwrap_or_default().to_owned()
+            } else {
+                newest.publisher.to_string()
             },
             by_membership: *by_membership,
             wants_markers: !mentions.is_empty(),

@@ -292,7 +292,8 @@ impl Round {
         {
             return;
         }
-        let (topic, payload) = (&publish.message.topic, &publish.message.payload);
+        let topic = &publish.message.topic;
+        let payload = &publish.message.payload;
         let mut mentions = BTreeMap::new();
         let mut senders = Senders::default();
         let mut all_expire_ms = publish.expires_ms();
@@ -304,22 +305,22 @@ impl Round {
                 mentions = std::mem::take(&mut before.mentions);
                 senders = before.senders.clone();
                 oldest = before.oldest;
-                let by_others = match before.newest.publisher == publish.client {
-                    true => before.newest.by_others,
-                    false => before.newest.position,
+                let by_others = if before.newest.publisher == publish.client {
+                    before.newest.by_others
+                } else {
+                    before.newest.position
                 };
                 let both = all_expire_ms.zip(before.all_expire_ms);
                 all_expire_ms = both.map(|(a, b)| a.max(b));
-                let (topic, count, earlier) = (
-                    before.newest.topic.clone(),
-                    before.count,
-                    before.for_sender.take(),
-                );
-                let for_sender =
-                    match before.by_membership && before.sender != publish.message.sender {
-                        true => Some(Box::new(before)),
-                        false => earlier,
-                    };
+                let topic = before.newest.topic.clone();
+                let count = before.count;
+                let earlier = before.for_sender.take();
+                let for_sender = if before.by_membership && before.sender != publish.message.sender
+                {
+                    Some(Box::new(before))
+                } else {
+                    earlier
+                };
                 (topic, count, by_others, for_sender)
             }
         };

@@ -156,7 +156,8 @@ fn an_event_lists_the_newest_senders_and_says_if_there_are_more() {
 #[test]
 fn a_withdrawal_to_a_large_group_is_split_into_bounded_events() {
     let names = Vec::from_iter((0..10_000).map(|it| (format!("user-{it:05}"), None)));
-    let (topic, id) = (TopicName::from_static("a"), MessageId::new(3, 3, MARK));
+    let topic = TopicName::from_static("a");
+    let id = MessageId::new(3, 3, MARK);
     let (payload, count) = event::withdrawal(&topic, id, (true, false), &names);
     assert!((16 << 10..33 << 10).contains(&payload.len()));
     let users = Vec::from_iter(names[..count].iter().map(|it| &it.0));
@@ -203,7 +204,9 @@ fn a_page_ends_where_the_shortest_reply_does() {
 fn a_large_group_is_split_into_bounded_events_and_commands() {
     let (summaries, _) = round_of(0, &[publish("a", "phone", b"", None)]).remaining(None);
     let clients: Vec<String> = (0..20_000).map(|it| format!("phone-{it:05}")).collect();
-    let (mut named, mut after, mut commands) = (Vec::new(), String::new(), 0);
+    let mut named = Vec::new();
+    let mut after = String::new();
+    let mut commands = 0;
     loop {
         let rest = clients.iter().filter(|it| **it > after);
         let rest: Vec<_> = rest.map(|it| (0, it.as_str())).collect();
@@ -238,7 +241,10 @@ fn a_channel_has_one_broadcast_however_its_events_are_split() {
         .chain(many.iter().map(|it| (2, it.as_str())));
     let all = Vec::from_iter(all.chain([(4, "d")]));
     for bytes_max in [1, 40_000, usize::MAX] {
-        let (mut done, mut after, mut found, mut named) = (0, String::new(), Vec::new(), 0);
+        let mut done = 0;
+        let mut after = String::new();
+        let mut found = Vec::new();
+        let mut named = 0;
         while done < summaries.len() {
             let rest = all.iter().filter(|it| (it.0, it.1) > (done as u32, &after));
             let rest = Vec::from_iter(rest.map(|it| (it.0 - done as u32, it.1)));
@@ -280,7 +286,8 @@ fn a_resumed_round_skips_what_is_published() {
 
 #[test]
 fn the_memory_of_a_round_follows_its_topics() {
-    let (mut round, payload) = (Round::new(4096, false), [0; 4096]);
+    let mut round = Round::new(4096, false);
+    let payload = [0; 4096];
     let mut add = |topic: &str| {
         round.add(Position(1), &publish(topic, "phone", &payload, None), NOW);
         round.is_full()

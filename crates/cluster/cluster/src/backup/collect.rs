@@ -131,7 +131,8 @@ impl Attempt<'_> {
         chosen: &Chosen,
         id: Option<String>,
     ) -> Result<Collected, BackupError> {
-        let (backups, progress) = (self.backups, self.progress);
+        let backups = self.backups;
+        let progress = self.progress;
         let why_full = match self.base {
             Some(base) => base.objection(backups).await?,
             None => None,
@@ -208,7 +209,9 @@ async fn copy_group(
                 seen.map_err(|error| source.failure(&error.to_string()))?;
             }
         }
-        let (index, term, rows) = (reply.index, reply.term, reply.rows);
+        let index = reply.index;
+        let term = reply.term;
+        let rows = reply.rows;
         writer = spool::blocking(move || {
             if is_first {
                 writer.section(Section { group, index, term })?;

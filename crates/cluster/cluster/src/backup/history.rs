@@ -93,7 +93,10 @@ impl Export {
                 dropped_ms,
                 lost_until_ms: None,
             };
-            let (mut left, mut open, mut floor, mut floor_ms) = (span, None, 0, 0);
+            let mut left = span;
+            let mut open = None;
+            let mut floor = 0;
+            let mut floor_ms = 0;
             while left.above < left.upto {
                 let (asked, after) = open.take().unwrap_or((left, None));
                 let is_first_page = after.is_none();
@@ -104,7 +107,8 @@ impl Export {
                 };
                 let page = self.ask(partition, request).await?;
                 (floor, floor_ms) = (page.floor.max(floor), page.floor_ms.max(floor_ms));
-                let (above, upto) = (asked.above.max(page.floor).max(page.above), page.upto);
+                let above = asked.above.max(page.floor).max(page.above);
+                let upto = page.upto;
                 let begins = (is_first_page && above < upto).then(|| piece(above, upto, None));
                 match page.next {
                     Some(after) => open = Some((Span { above, upto }, Some(after))),

@@ -52,7 +52,8 @@ impl Source {
     /// Carries out one step.
     pub(crate) async fn handle(&mut self, step: Step) -> Result<BackupReply, Status> {
         let mut reply = BackupReply::default();
-        let (backups, groups) = (&self.backups, &self.backups.partitions.groups);
+        let backups = &self.backups;
+        let groups = &self.backups.partitions.groups;
         match step {
             Step::List(_) => reply.replicas = current_replicas(groups),
             Step::Pause(true) => backups

@@ -68,9 +68,10 @@ impl Sources {
 
     /// Adds the absent nodes to the description of a problem that they may have caused.
     pub(super) fn explain(&self, problem: String) -> String {
-        match self.absent.is_empty() {
-            true => problem,
-            false => format!("{problem} ({})", self.absent.join(", ")),
+        if self.absent.is_empty() {
+            problem
+        } else {
+            format!("{problem} ({})", self.absent.join(", "))
         }
     }
 }

@@ -175,13 +175,12 @@ pub(crate) async fn serve(
     groups: &Groups,
     request: proto::CopiesRequest,
 ) -> Result<proto::CopiesReply, Status> {
-    let (partition, position) = (partition_id(request.partition)?, Position(request.position));
+    let partition = partition_id(request.partition)?;
+    let position = Position(request.position);
     let topic =
         TopicName::try_from(request.topic).map_err(|_| Status::invalid_argument("not a topic"))?;
-    let (group, filter) = (
-        replica(groups, partition)?,
-        TopicFilter::from(topic.clone()),
-    );
+    let group = replica(groups, partition)?;
+    let filter = TopicFilter::from(topic.clone());
     group.catch_up().await.map_err(unavailable)?;
     let waiting = group.with_state(|state| state.schedule().get(position).cloned());
     if let Some(waiting) = waiting.filter(|it| it.parts().topic == topic.as_str().as_bytes()) {
@@ -199,7 +198,8 @@ pub(crate) async fn serve(
         (*at == position || is_version) && !now.has_passed(it.expires_ms())
     };
     all.retain(is_copy);
-    let (index, filters) = (groups.index(partition).ok_or_else(no_replica)?, [filter]);
+    let index = groups.index(partition).ok_or_else(no_replica)?;
+    let filters = [filter];
     let mut after = Position(position.0.saturating_sub(1));
     // Any number of other messages may precede an edit, or the publication of a scheduled message.
     for page in 0.. {

@@ -52,7 +52,8 @@ impl Eraser {
                 })
                 .await;
             next_round().await;
-            let (gauges, mut due_since) = (LeaderGauges::new(partition, &GAUGES), None);
+            let gauges = LeaderGauges::new(partition, &GAUGES);
+            let mut due_since = None;
             let mut asked_at = None;
             while let Backlog {
                 pending,
@@ -89,7 +90,8 @@ impl Eraser {
 
     /// Whether the replicas should be asked for their progress.
     fn may_be_completed(&self, state: &PartitionState, asked_at: Option<Instant>) -> bool {
-        let (progress, config) = (state.pending_erasures().progress(), &self.partitions.config);
+        let progress = state.pending_erasures().progress();
+        let config = &self.partitions.config;
         progress.released > progress.forgotten
             || config.old_pass(state, progress.cleared, &self.partitions.clock) == OldPass::Urgent
             || asked_at.is_none_or(|it| {
@@ -156,13 +158,14 @@ impl Eraser {
             return None;
         }
         let now_ms = self.partitions.clock.later_ms();
-        let command = match cleared < upto {
-            true => PartitionCommand::DeferErasures {
+        let command = if cleared < upto {
+            PartitionCommand::DeferErasures {
                 upto,
                 cleared,
                 now_ms,
-            },
-            false => PartitionCommand::CompleteErasures { upto, now_ms },
+            }
+        } else {
+            PartitionCommand::CompleteErasures { upto, now_ms }
         };
         propose(group, &command).await
     }

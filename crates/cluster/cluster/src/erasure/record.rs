@@ -99,7 +99,8 @@ pub(crate) async fn serve(
 ) -> Result<proto::ErasureRecordReply, Status> {
     let group = replica(groups, partition_id(request.partition)?)?;
     group.catch_up().await.map_err(unavailable)?;
-    let (pages, mut erasures) = (PartitionState::ERASURE_PAGES, Vec::new());
+    let pages = PartitionState::ERASURE_PAGES;
+    let mut erasures = Vec::new();
     let next = if request.after.starts_with(pages) {
         let index = group.with_state(|it| it.erasure_record().changed_at());
         let rows = group

@@ -277,7 +277,8 @@ impl Eraser {
         let erasure = erasure.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let mut applying = Vec::new();
         for (partition, position) in request.partitions.into_iter().zip(request.positions) {
-            let (partition, position) = (partition_id(partition)?, Position(position));
+            let partition = partition_id(partition)?;
+            let position = Position(position);
             self.recent_erasures
                 .insert(Source::Request, partition, position, &erasure);
             let replica = self.partitions.groups.current(partition);

@@ -67,7 +67,8 @@ pub(crate) async fn read(
             calls.until_leader(partition, request, NO_LEADER).await?,
         ))
     };
-    let (mut messages, mut ends) = (Vec::new(), Vec::new());
+    let mut messages = Vec::new();
+    let mut ends = Vec::new();
     for (partition, mut reply) in
         try_join_all(Vec::from_iter(partitions.into_iter().map(read))).await?
     {
@@ -125,11 +126,9 @@ pub(crate) async fn serve(
             ..Default::default()
         });
     }
-    let (mut places, mut records, mut last) = (
-        Vec::new(),
-        BytesMut::new(),
-        request.after.unwrap_or_default(),
-    );
+    let mut places = Vec::new();
+    let mut records = BytesMut::new();
+    let mut last = request.after.unwrap_or_default();
     let is_wanted = |wanted: &Option<String>, name: &[u8]| {
         wanted.as_ref().is_none_or(|it| it.as_bytes() == name)
     };

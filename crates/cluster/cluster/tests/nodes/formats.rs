@@ -78,7 +78,8 @@ async fn partition_commands_and_records_that_are_too_new_are_refused() {
         user_bytes_per_day: 0,
         restrictions: Restrictions::default(),
     };
-    let (revision, rules) = (1, vec![chats]);
+    let revision = 1;
+    let rules = vec![chats];
     let flag =
         PartitionCommand::History(HistoryCommand::Rules(HistoryRules { revision, rules })).encode();
     for command in [flag, raise(Version(10))] {

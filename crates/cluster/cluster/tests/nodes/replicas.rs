@@ -35,10 +35,8 @@ async fn the_task_of_a_leader_ends_with_its_replica_and_at_stop() {
         timeout(PATIENCE, tasks.recv()).await.unwrap().unwrap()
     };
     let stop = CancellationToken::new();
-    let (mut stopped, mut running) = (
-        lead(stop.clone()).await,
-        lead(CancellationToken::new()).await,
-    );
+    let mut stopped = lead(stop.clone()).await;
+    let mut running = lead(CancellationToken::new()).await;
     stop.cancel();
     timeout(PATIENCE, stopped.closed()).await.unwrap();
     assert!(!running.is_closed());

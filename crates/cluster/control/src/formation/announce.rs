@@ -13,12 +13,12 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::Formation;
-use crate::calls::to_json;
 use crate::formats::Formats;
 use crate::group::ControlGroup;
 use crate::members::Members;
 use crate::members::hello::hello;
 use crate::proto;
+use crate::proto::to_json;
 use crate::this_node::ThisNode;
 use crate::throttled_log::ThrottledLog;
 
@@ -281,7 +281,8 @@ impl Announcer {
         }
         // A leader that no node can call never receives the next term.
         if control.is_leader() && !self.members.is_replaced(control) {
-            let (member, previous) = (self.node.member(), self.node.file.previous());
+            let member = self.node.member();
+            let previous = self.node.file.previous();
             let command = ControlCommand::Announce { member, previous };
             return self
                 .control

@@ -9,9 +9,9 @@ use magpie_state::{ClusterId, NodeIncarnation, Version};
 use tonic::Code;
 
 use super::Members;
-use crate::calls::{cluster_of, from_json, to_json};
 use crate::identity_file::Founding;
 use crate::proto;
+use crate::proto::{cluster_of, from_json, to_json};
 
 const LOG: &str = "magpie_cluster::control::formation";
 

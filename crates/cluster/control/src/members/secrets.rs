@@ -42,9 +42,10 @@ impl Peers {
     /// Records whether a seed has refused this node's secrets.
     pub(crate) fn seed_answered(&self, seed: &str, has_refused: bool) {
         let seeds = &mut self.known.lock().refusing_seeds;
-        match has_refused {
-            true => seeds.insert(seed.to_owned()),
-            false => seeds.remove(seed),
+        if has_refused {
+            seeds.insert(seed.to_owned())
+        } else {
+            seeds.remove(seed)
         };
     }
 }
@@ -85,10 +86,13 @@ impl Members {
             .filter(|it| it.at.elapsed() <= age)
             .map(|it| it.secrets)
         {
-            Some(Some(secrets)) => match secrets.is_first_equal {
-                true => (Some(SecretMatch::Same), Some(secrets.has_second)),
-                false => (Some(SecretMatch::Different), Some(secrets.has_second)),
-            },
+            Some(Some(secrets)) => {
+                if secrets.is_first_equal {
+                    (Some(SecretMatch::Same), Some(secrets.has_second))
+                } else {
+                    (Some(SecretMatch::Different), Some(secrets.has_second))
+                }
+            }
             Some(None) => (Some(SecretMatch::Refused), None),
             None => (None, None),
         }

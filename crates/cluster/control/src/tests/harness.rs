@@ -196,7 +196,8 @@ impl Nodes {
     }
 
     pub(super) fn try_start(&mut self, number: u64) -> Result<(), StartError> {
-        let (dir, config) = (self.dir(number), Arc::new(self.config(number)));
+        let dir = self.dir(number);
+        let config = Arc::new(self.config(number));
         let data_dir = Arc::new(DataDir::open(&dir, config.newest.0).unwrap());
         let identity_file = IdentityFile::open(data_dir)?;
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -226,7 +227,8 @@ impl Nodes {
         };
         let channels = Channels::new(Arc::clone(&identity), Directory::default());
         let partitions = Partitions::new(local, Arc::clone(&config), channels, Default::default());
-        let (groups, leaders) = (partitions.groups.clone(), partitions.leaders.clone());
+        let groups = partitions.groups.clone();
+        let leaders = partitions.leaders.clone();
         let fatal = FatalSwitch::default();
         let (events, received) = mpsc::channel(16);
         let parts = ControlParts {

@@ -8,13 +8,14 @@ use magpie_state::control::{ControlAnswer, ControlState, Member, MemberState};
 use magpie_state::{Incarnation, NodeId, NodeIncarnation};
 
 use super::harness::{Nodes, eventually};
-use crate::calls::to_json;
+use crate::proto::to_json;
 use crate::{ControlPlane, proto};
 
 #[test]
 fn one_two_and_all_nodes_restart() {
     let mut nodes = Nodes::three();
-    let (ids, cluster) = (nodes.ids(), nodes.node(1).state(|state| state.cluster()));
+    let ids = nodes.ids();
+    let cluster = nodes.node(1).state(|state| state.cluster());
     for gone in [&[2][..], &[1, 3], &[1, 2, 3]] {
         for number in gone {
             nodes.kill(*number);
@@ -34,7 +35,8 @@ fn one_two_and_all_nodes_restart() {
 #[test]
 fn all_nodes_come_back_under_other_addresses() {
     let mut nodes = Nodes::three();
-    let (ids, cluster) = (nodes.ids(), nodes.node(1).state(|state| state.cluster()));
+    let ids = nodes.ids();
+    let cluster = nodes.node(1).state(|state| state.cluster());
     for numbers in [[1, 2, 3], [3, 1, 2]] {
         for number in numbers {
             nodes.kill(number);
@@ -48,7 +50,8 @@ fn all_nodes_come_back_under_other_addresses() {
         nodes.know(&ids);
         assert_eq!(nodes.ids(), ids);
         for number in numbers {
-            let (id, address) = (nodes.node(number).id(), nodes.address(number));
+            let id = nodes.node(number).id();
+            let address = nodes.address(number);
             for other in nodes.running.values().filter(|other| other.id() != id) {
                 let found = other.block_on(other.plane.members.find(id));
                 assert_eq!(found.as_deref(), Some(address.as_str()));
@@ -65,7 +68,8 @@ fn all_nodes_come_back_under_other_addresses() {
 #[test]
 fn a_member_has_time_to_come_back_before_its_address_is_given_away() {
     let mut nodes = Nodes::three();
-    let (late, address) = (nodes.node(3).id(), nodes.address(3));
+    let late = nodes.node(3).id();
+    let address = nodes.address(3);
     nodes.kill(3);
     let is_down = |nodes: &Nodes| {
         let state = |state: &ControlState| state.members()[&late].state == MemberState::Down;
@@ -116,7 +120,8 @@ async fn join(asked: &ControlPlane, newcomer: &Member) -> String {
 #[test]
 fn a_node_that_lives_is_dialled_at_once() {
     let nodes = Nodes::three();
-    let (caller, callee) = (nodes.node(1), nodes.node(2).id());
+    let caller = nodes.node(1);
+    let callee = nodes.node(2).id();
     let channels = &caller.plane.node.channels;
     // Nothing else uses this channel here.
     let length = Duration::from_secs(3600);
@@ -232,7 +237,7 @@ fn members_refuse_a_clone_with_the_name_and_address_of_a_running_node() {
         ]
     });
     for reply in replies {
-        let answer: ControlAnswer = crate::calls::from_json(&reply.unwrap().answer).unwrap();
+        let answer: ControlAnswer = proto::from_json(&reply.unwrap().answer).unwrap();
         assert_eq!(answer, ControlAnswer::Fenced { newest });
     }
     assert!(!asked.state(|state| state.has_ended(original)));

@@ -212,7 +212,9 @@ impl Pending {
         if outcome == DirectOutcome::Unknown {
             self.unknown.store(true, Ordering::Release);
         }
-        if self.left.fetch_sub(1, Ordering::AcqRel) > 1 {
+        let left = self.left.fetch_sub(1, Ordering::AcqRel);
+        debug_assert!(left > 0, "each message is settled once on each link");
+        if left > 1 {
             return;
         }
         let done = self.done.lock().take();

@@ -100,7 +100,8 @@ impl Routes {
         let routes = Self {
             inner: Arc::new(inner),
         };
-        let (task, stop) = (routes.clone(), partitions.stop.clone());
+        let task = routes.clone();
+        let stop = partitions.stop.clone();
         magpie_task::spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}
@@ -114,7 +115,8 @@ impl Routes {
     /// Adds a subscriber, and returns a ticket for [`visible`](Self::visible).
     pub(crate) fn add(&self, filter: &TopicFilter) -> u64 {
         let mut table = self.inner.table.lock();
-        let (last, ticket) = (table.ticket, table.add(filter));
+        let last = table.ticket;
+        let ticket = table.add(filter);
         drop(table);
         if ticket > last {
             self.inner.more.notify_one();
@@ -224,7 +226,8 @@ impl Routes {
 
     /// Withdraws the routes of this node's previous incarnation, unless this one needs them too.
     async fn withdraw_leftovers(&self) {
-        let (control, local) = (&self.inner.control, self.inner.local);
+        let control = &self.inner.control;
+        let local = self.inner.local;
         let is_announced = |state: &ControlState| {
             let member = state.members().get(&local.node);
             member.is_some_and(|it| it.incarnation == local.incarnation)
@@ -259,7 +262,8 @@ impl Routes {
             let (index, ticket) = *announced.borrow_and_update();
             let _ =
                 tokio::time::timeout(self.visible_within(), self.applied_everywhere(index)).await;
-            self.inner.visible.send_replace(ticket);
+            let before = self.inner.visible.send_replace(ticket);
+            debug_assert!(before <= ticket, "a visible route stays visible");
         }
     }
 
@@ -409,7 +413,8 @@ impl Table {
 
     /// Takes the next batch of changes to announce, with the last ticket that it completes.
     fn take_changes(&mut self) -> (Vec<RouteChange>, u64) {
-        let (mut changes, mut bytes) = (Vec::new(), 0);
+        let mut changes = Vec::new();
+        let mut bytes = 0;
         while changes.len() < CHANGES_MAX
             && bytes < CHANGES_BYTES
             && let Some((_, filter)) = self.dirty.pop_front()
@@ -533,7 +538,8 @@ mod tests {
 
     #[test]
     fn a_subscription_does_not_wait_for_later_ones() {
-        let (mut table, first) = (Table::default(), TopicFilter::from_static("z"));
+        let mut table = Table::default();
+        let first = TopicFilter::from_static("z");
         let mut tickets = vec![table.add(&first)];
         for number in 0..CHANGES_MAX {
             let filter = TopicFilter::try_from(format!("a/{number}").as_str());

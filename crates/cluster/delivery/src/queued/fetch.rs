@@ -125,6 +125,10 @@ impl<'a> Reader<'a> {
     // Boxed, or each crate that awaits a caller of this would compile the read again.
     pub(crate) fn at(self, positions: &'a [Position]) -> BoxFuture<'a, Result<Fetched, Error>> {
         let some = &positions[..positions.len().min(POSITIONS_MAX.get())];
+        debug_assert!(
+            some.is_sorted(),
+            "a reply is complete up to its last position"
+        );
         Box::pin(self.retrying(Selection::At(some)))
     }
 

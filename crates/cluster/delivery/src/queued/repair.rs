@@ -51,7 +51,8 @@ impl Retention {
             let Some(index) = self.partitions.groups.any_index(partition) else {
                 continue;
             };
-            let (mut count, mut lost) = (0, Vec::new());
+            let mut count = 0;
+            let mut lost = Vec::new();
             for mut wanted in requests(index.unreadable(MESSAGES_MAX)) {
                 let copies = self.copies(partition, &group, &mut wanted).await;
                 lost.extend(wanted);
@@ -86,7 +87,8 @@ impl Retention {
         let members = group.members();
         let calls = &self.partitions.calls;
         let reachable = self.members.reachable_others();
-        let (mut copies, mut have_all_answered) = (Vec::new(), true);
+        let mut copies = Vec::new();
+        let mut have_all_answered = true;
         let mut absent = BTreeSet::new();
         // This node is asked too: its log may still have them, or their file may be back.
         let mut nodes = Vec::from_iter(members.all());
@@ -110,9 +112,10 @@ impl Retention {
             };
             absent.extend(reply.absent);
             for (position, record) in std::mem::take(wanted).into_iter().zip(reply.records) {
-                match record.is_empty() {
-                    true => wanted.push(position),
-                    false => copies.push((position, record)),
+                if record.is_empty() {
+                    wanted.push(position)
+                } else {
+                    copies.push((position, record))
                 }
             }
         }
@@ -160,7 +163,8 @@ impl Retention {
 
 /// Splits messages with their lengths into the positions of each request.
 fn requests(messages: Vec<(Position, u32)>) -> Vec<Vec<Position>> {
-    let (mut requests, mut total) = (Vec::<Vec<Position>>::new(), 0);
+    let mut requests = Vec::<Vec<Position>>::new();
+    let mut total = 0;
     for (position, bytes) in messages {
         total += bytes as usize;
         match requests.last_mut() {
@@ -184,7 +188,8 @@ pub(crate) async fn serve(
     let index = groups
         .any_index(partition_id(request.partition)?)
         .ok_or_else(no_replica)?;
-    let (mut records, mut bytes) = (Vec::new(), 0);
+    let mut records = Vec::new();
+    let mut bytes = 0;
     let mut absent = Vec::new();
     for position in request.positions {
         if records.len() == REQUEST_MESSAGES_MAX || bytes > REQUEST_BYTES_MAX {

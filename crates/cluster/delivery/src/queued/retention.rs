@@ -121,7 +121,8 @@ impl Retention {
         let groups = &self.partitions.groups;
         groups.lead(&stop, self.clone(), Self::lead);
         groups.lead(&stop, self.clone(), Self::limit_session_bytes);
-        let (this, until) = (self.clone(), stop.clone());
+        let this = self.clone();
+        let until = stop.clone();
         magpie_task::spawn(async move {
             let repair = |partition, group| this.clone().repair(partition, group);
             this.partitions.groups.tend(&until, repair).await;
@@ -277,7 +278,8 @@ impl Retention {
         if trimmed.is_some() && evictor.outages.list().is_empty() {
             round.stuck_log.reset();
         } else if !self.partitions.config.settings.get().is_provisional {
-            let (stuck_log, every) = (&mut round.stuck_log, self.round_every());
+            let stuck_log = &mut round.stuck_log;
+            let every = self.round_every();
             stuck_log
                 .limit(&evictor, &index, &undelivered_query, every)
                 .await;
@@ -357,7 +359,8 @@ fn in_steps(
     is_needed: impl Fn(u32, Position) -> bool,
 ) -> Vec<(u64, Vec<Position>)> {
     let mut steps = Vec::new();
-    let (mut keep, mut bytes) = (Vec::new(), 0);
+    let mut keep = Vec::new();
+    let mut bytes = 0;
     for message in &young.messages {
         if !is_needed(message.topic, message.position) {
             continue;
@@ -389,7 +392,8 @@ mod tests {
 
     #[test]
     fn skipped_records_are_forgotten_without_a_later_trim() {
-        let (mut trims, start) = (Trims::default(), Instant::now());
+        let mut trims = Trims::default();
+        let start = Instant::now();
         trims.note(40, start);
         trims.note(70, start + SKIPPED_KEPT_FOR / 2);
         assert_eq!(trims.forgettable_below(100), 0);

@@ -118,7 +118,8 @@ impl Retention {
 }
 
 async fn drop_excess(group: Partition, losses: Vec<Loss>) -> Option<()> {
-    let (sessions, messages) = (losses.len(), losses.iter().map(|loss| loss.messages));
+    let sessions = losses.len();
+    let messages = losses.iter().map(|loss| loss.messages);
     let messages = messages.sum();
     propose(&group, &PartitionCommand::DropQueued { losses }).await?;
     magpie_metrics::SESSIONS_CUT_TOTAL.increment(sessions as u64);

@@ -78,7 +78,8 @@ impl StuckLog {
         query: &UndeliveredQuery<'_>,
         dropped: &mut u64,
     ) -> Option<()> {
-        let (partition, group) = (evictor.partition, &evictor.group);
+        let partition = evictor.partition;
+        let group = &evictor.group;
         let limit = evictor.config.settings.get().message_hold_bytes.as_u64();
         let held = group.settled(limit, Duration::MAX).unwrap_or(0);
         let held = held.min(group.applied());
@@ -112,7 +113,8 @@ impl StuckLog {
         query: &UndeliveredQuery<'_>,
         upto: u64,
     ) -> Option<()> {
-        let (targets, upto) = (query.ignored.to_vec(), Position::end_of(upto));
+        let targets = query.ignored.to_vec();
+        let upto = Position::end_of(upto);
         evictor.flag_readers(targets, upto, &mut self.flagged).await
     }
 

@@ -268,6 +268,7 @@ impl<'a> UndeliveredQuery<'a> {
                 bytes <= TOPIC_BYTES_MAX
             });
             let numbers = from..from + some.count().max(1);
+            debug_assert!(numbers.len() <= TOPICS_MAX && numbers.end <= topics.len());
             from = numbers.end;
             let batch = Vec::from_iter(numbers.map(|it| (it, HashedTopic::new(&topics[it]))));
             let asked = partitions.iter().map(|&sessions| {

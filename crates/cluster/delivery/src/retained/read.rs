@@ -236,7 +236,8 @@ impl Page {
             messages: Vec::with_capacity(found.len()),
             next: None,
         };
-        let (mut bytes, mut found) = (0, found.into_iter().peekable());
+        let mut bytes = 0;
+        let mut found = found.into_iter().peekable();
         while let Some(Retained {
             topic,
             position,

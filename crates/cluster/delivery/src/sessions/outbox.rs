@@ -53,7 +53,8 @@ pub(super) struct OutboxParts {
 /// Sends a partition's outbox during one term, with one task per target.
 pub(super) async fn lead(parts: Arc<OutboxParts>, source: PartitionId, group: Partition) {
     let mut applied = group.watch_applied();
-    let (mut sending, mut targets) = (JoinSet::new(), HashSet::new());
+    let mut sending = JoinSet::new();
+    let mut targets = HashSet::new();
     loop {
         if sending.is_empty() {
             group
@@ -157,7 +158,8 @@ impl Outbox {
                 continue;
             }
             // Only the sender of an accepted batch delivers its QoS 0 wills to share groups; the next leader's copy is a duplicate.
-            let (this, stop) = (self.clone(), self.parts.sessions.partitions.stop.clone());
+            let this = self.clone();
+            let stop = self.parts.sessions.partitions.stop.clone();
             let sending = stop.run_until_cancelled_owned(async move { this.send(batches).await });
             let confirmed = uncancelled(sending).await.unwrap_or_default();
             if confirmed.seq >= first {

@@ -193,7 +193,8 @@ pub(crate) async fn serve(
         .filter(Partition::is_leader)
         .ok_or_else(|| Status::failed_precondition("this node does not lead that partition"))?;
     let late = request.late;
-    let (mut messages, mut is_pending) = (Vec::new(), false);
+    let mut messages = Vec::new();
+    let mut is_pending = false;
     for (topic, position) in request.topics.into_iter().zip(request.positions) {
         let topic =
             TopicName::try_from(topic).map_err(|_| Status::invalid_argument("not a topic name"))?;

@@ -131,7 +131,8 @@ impl Takeover {
         notes: Vec<Record>,
         on_attached: Box<dyn FnOnce() + Send>,
     ) -> Result<Attached, Error> {
-        let (client, takeover) = (attach.client.clone(), self.clone());
+        let client = attach.client.clone();
+        let takeover = self.clone();
         let outages = self.inner.partitions.outages();
         let partition = self.partition_of(&client);
         outages.check([partition])?;
@@ -161,7 +162,8 @@ impl Takeover {
         on_attached: Box<dyn FnOnce() + Send>,
     ) -> Result<Attached, Error> {
         let began = Instant::now();
-        let (client, owner) = (attach.client.clone(), attach.owner.clone());
+        let client = attach.client.clone();
+        let owner = attach.owner.clone();
         let usual = self
             .inner
             .partitions
@@ -316,7 +318,8 @@ impl Takeover {
         let mut is_gone = result.as_ref().is_some_and(|result| result.is_gone);
         if !is_gone {
             attaching.mark_fencing();
-            let (takeover, fenced) = (self.clone(), client.clone());
+            let takeover = self.clone();
+            let fenced = client.clone();
             let mut fencing = Box::pin(async move { takeover.fence(&fenced, epoch, holder).await });
             // Either is enough. A partition without a leader cannot commit a fence, so a late confirmation may still come first.
             tokio::select! {
@@ -325,7 +328,8 @@ impl Takeover {
                 raised = &mut fencing => raised?,
             }
             // The previous node lowers the fences when it has ended the connection.
-            let (takeover, client) = (self.clone(), client.clone());
+            let takeover = self.clone();
+            let client = client.clone();
             let unfinished = is_gone.then_some(fencing);
             magpie_task::spawn(async move {
                 if let Some(fencing) = unfinished {
@@ -524,9 +528,10 @@ impl From<proto::SupersedeReply> for SupersedeResult {
             mut last,
             last_epoch,
         } = reply;
-        let progress = match last.is_empty() {
-            true => None,
-            false => SessionProgress::decode(&mut last).ok(),
+        let progress = if last.is_empty() {
+            None
+        } else {
+            SessionProgress::decode(&mut last).ok()
         };
         Self {
             is_gone: gone,

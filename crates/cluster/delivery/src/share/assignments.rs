@@ -113,10 +113,8 @@ impl AssignmentTail {
     }
 
     async fn read(&mut self) -> Option<Read> {
-        let (groups, local) = (
-            self.shares.partitions.groups.clone(),
-            self.shares.partitions.local,
-        );
+        let groups = self.shares.partitions.groups.clone();
+        let local = self.shares.partitions.local;
         let partition = self.partition;
         let mut replicas_changed = groups.changed();
         loop {

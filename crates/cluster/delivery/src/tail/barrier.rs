@@ -57,9 +57,10 @@ impl AdaptiveTimeout {
         work: impl Future<Output = T>,
     ) -> Option<T> {
         let is_recent = |at: &Instant| at.elapsed() < will_wait * LAGGING_FACTOR;
-        let within = match self.elapsed_at.lock().get(&node).is_some_and(is_recent) {
-            true => will_wait.min(will_wait / LAGGING_DIVISOR + latency),
-            false => will_wait,
+        let within = if self.elapsed_at.lock().get(&node).is_some_and(is_recent) {
+            will_wait.min(will_wait / LAGGING_DIVISOR + latency)
+        } else {
+            will_wait
         };
         let result = tokio::time::timeout(within, work).await;
         if result.is_err() {
@@ -185,7 +186,8 @@ mod tests {
                     .await
                     .is_some()
             };
-            let (brief, long) = (will_wait / 2, will_wait * 2);
+            let brief = will_wait / 2;
+            let long = will_wait * 2;
             assert!(waits_out(1, brief).await);
             assert!(waits_out(1, brief).await);
             assert!(!waits_out(1, long).await);

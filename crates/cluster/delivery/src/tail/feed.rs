@@ -120,6 +120,10 @@ impl Observer<PartitionState> for Feed {
             ring.complete_from = index;
         }
         if let PartitionAnswer::Append(AppendAnswer::Accepted(outcome)) = answer {
+            debug_assert!(
+                ring.entries.back().is_none_or(|last| last.index < index),
+                "a feed is emptied before its replica applies entries again"
+            );
             let entry = Entry {
                 index,
                 command: command.clone(),
@@ -179,8 +183,10 @@ impl Feed {
         if from < complete_from {
             return Fed::Behind { complete_from };
         }
+        debug_assert_eq!(ring.entries.len(), ring.applied_at.len());
         let start = ring.entries.partition_point(|entry| entry.index < from);
-        let (mut bytes, mut entries) = (0, Vec::new());
+        let mut bytes = 0;
+        let mut entries = Vec::new();
         for entry in ring.entries.range(start..) {
             if bytes >= bytes_max {
                 let upto = entry.index - 1;

@@ -194,13 +194,12 @@ impl Interest {
     }
 
     fn change(&self, filter: &TopicFilter, remove: bool) -> u64 {
-        let (table, partitions) = (&mut *self.table.lock(), self.tails.len() as u16);
-        let counts = match filter.is_exact() {
-            true => {
-                &mut table.partitions[usize::from(partition_of(filter.as_str(), partitions).0)]
-                    .exact
-            }
-            false => &mut table.wildcards,
+        let table = &mut *self.table.lock();
+        let partitions = self.tails.len() as u16;
+        let counts = if filter.is_exact() {
+            &mut table.partitions[usize::from(partition_of(filter.as_str(), partitions).0)].exact
+        } else {
+            &mut table.wildcards
         };
         if !count(counts, filter, remove) {
             return table.version;
@@ -268,7 +267,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_tail_is_sent_and_waits_for_only_the_filters_of_its_partition() {
-        let (interest, exact) = (Interest::new(8), TopicFilter::from_static("chat/1"));
+        let interest = Interest::new(8);
+        let exact = TopicFilter::from_static("chat/1");
         let own = partition_of("chat/1", 8);
         let other = PartitionId((own.0 + 1) % 8);
         for partition in [own, other] {

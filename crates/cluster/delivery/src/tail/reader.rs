@@ -147,6 +147,7 @@ impl Reader {
     }
 
     fn move_to(&mut self, position: u64) {
+        debug_assert!(position >= self.position, "a reader returns no entry twice");
         self.position = position;
         self.feed.move_reader(self.id, Some(position));
     }

@@ -188,7 +188,8 @@ impl Served {
             return None;
         };
         let mut records = BytesMut::new();
-        let (mut kept, mut ordinals) = (0, Vec::new());
+        let mut kept = 0;
+        let mut ordinals = Vec::new();
         for (ordinal, publish) in append.deliverable() {
             if entry.refused.0.contains(&ordinal) {
                 continue;

@@ -33,7 +33,8 @@ fn purged(feed: &Feed, before: u64, fed: u64) -> (Replicas, u64, u64) {
     let mut replicas = Replicas::formed();
     let access = replicas.first().access;
     feed.started(access);
-    let (mut first_fed, mut last) = (0, 0);
+    let mut first_fed = 0;
+    let mut last = 0;
     for number in 0..before + fed {
         let (index, answer) = replicas.append(&[message()]);
         let AppendAnswer::Accepted(_) = &answer else {
@@ -105,7 +106,8 @@ async fn a_silent_leader_is_given_up_as_source_when_another_is_elected() {
     let leader = SilentLeader::of(partition);
     let partitions = leader.partitions.clone();
     let feeds = super::feed::Feeds::new(&partitions.config);
-    let (passed, interest) = (Default::default(), Interest::new(partition.0 + 1));
+    let passed = Default::default();
+    let interest = Interest::new(partition.0 + 1);
     let mut tail = Tail::new(partition, partitions, feeds, interest, passed);
     leader.replace_during(tail.find_source()).await;
     assert!(matches!(tail.source, Source::None));

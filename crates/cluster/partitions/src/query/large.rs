@@ -117,7 +117,9 @@ mod tests {
             assert!(reads.decode(PartitionId(0), &[1, 2, 3, 4], &reply).is_err());
             messages[1].1.message.payload.clone()
         };
-        let (first, second, of_other_partition) = (read(0), read(0), read(1));
+        let first = read(0);
+        let second = read(0);
+        let of_other_partition = read(1);
         assert_eq!(first.as_ptr(), second.as_ptr());
         assert_ne!(first.as_ptr(), of_other_partition.as_ptr());
     }

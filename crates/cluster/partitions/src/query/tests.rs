@@ -40,7 +40,8 @@ async fn results_share_a_message_unless_they_are_late_or_large() {
 /// By a clock that the test owns.
 #[tokio::test(start_paused = true)]
 async fn a_slow_commit_is_waited_for_while_its_leader_proves_itself() {
-    let (leaders, group) = (Leaders::default(), group_of(PARTITION));
+    let leaders = Leaders::default();
+    let group = group_of(PARTITION);
     leaders.hint(group, NodeId(2));
     let proving = async {
         loop {

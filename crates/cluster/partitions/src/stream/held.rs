@@ -7,8 +7,7 @@ use std::time::Duration;
 use magpie_state::ClientId;
 use parking_lot::Mutex;
 
-use super::Item;
-use super::OutboxBatchId;
+use super::{Item, OutboxBatchId};
 
 /// The held submissions of one stream. Their bytes count towards the stream's limit.
 #[derive(Default)]
@@ -52,6 +51,7 @@ impl Held {
             return Some(item);
         }
         let mut by_client = self.by_client.lock();
+        debug_assert_eq!(self.clients.load(Ordering::Acquire), by_client.len());
         let client = item.records.client.as_ref();
         match client.and_then(|client| by_client.get_mut(client)) {
             Some(waiting) => waiting.items.push_back(item),

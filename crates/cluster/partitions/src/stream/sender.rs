@@ -190,6 +190,10 @@ impl Sender {
                 if sent == self.unanswered.len() && !self.make_batch() {
                     break;
                 }
+                debug_assert!(
+                    self.unanswered.len() <= WINDOW,
+                    "the link's channels hold a whole window"
+                );
                 self.unanswered[sent].sent = Instant::now();
                 // Sending waits when the group stops committing. The timeout lets deadlines expire meanwhile.
                 match tokio::time::timeout(DEADLINES_EVERY, self.send(&mut link, sent)).await {
@@ -273,6 +277,12 @@ impl Sender {
             batch.carry(rider);
         }
         fail_point!("stream.batched", [batch.records()]);
+        debug_assert!(
+            self.unanswered
+                .back()
+                .is_none_or(|last| last.seq + 1 == batch.seq),
+            "sequence numbers have no gaps"
+        );
         self.next_seq += 1;
         self.unanswered.push_back(batch);
         true
@@ -298,7 +308,8 @@ impl Sender {
                 answers,
                 ..
             } => {
-                let (seq, answers) = (message.seq, answers.clone());
+                let seq = message.seq;
+                let answers = answers.clone();
                 propose_parts(group, index.as_deref(), self.partitions.local, message, &batch.parts, move |outcome| {
                     let answer = match outcome {
                         Ok(Appended {

@@ -37,7 +37,8 @@ impl StateMachine for Tally {
 
     fn apply(&mut self, _: u64, command: &Bytes) -> u64 {
         let split = command.iter().position(|b| *b == b'=').unwrap();
-        let (key, value) = (command[..split].to_vec(), command[split + 1..].to_vec());
+        let key = command[..split].to_vec();
+        let value = command[split + 1..].to_vec();
         self.changed.insert(key.clone());
         self.values.insert(key, value);
         self.count += 1;

@@ -66,7 +66,9 @@ fn send(all: &Heartbeats, from: &Node, to: NodeId, count: usize) -> Result<usize
 #[test]
 fn batches_share_a_stream_until_it_is_unused_and_each_passes_the_doorkeeper() {
     let nodes = Nodes::start(2, steady());
-    let (from, to, all) = (nodes.node(2), nodes.node(1), Heartbeats::default());
+    let from = nodes.node(2);
+    let to = nodes.node(1);
+    let all = Heartbeats::default();
     let checks = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&checks);
     to.guard.set_doorkeeper(move |_| {
@@ -100,7 +102,8 @@ fn a_stream_is_replaced_after_a_restart_and_ends_with_the_last_group() {
     assert_eq!(send(&all, nodes.node(2), NodeId(1), 1).unwrap(), 1);
     nodes.kill(1);
     nodes.start_node(1);
-    let (from, to) = (nodes.node(2), nodes.node(1));
+    let from = nodes.node(2);
+    let to = nodes.node(1);
     assert_eq!(send(&all, from, to.id, 2).unwrap(), 2);
 
     to.block_on(to.group.stop());
@@ -114,7 +117,8 @@ fn an_idle_group_keeps_its_leader_until_that_is_silent() {
     let mut nodes = Nodes::formed(config.clone());
     nodes.put("a", "1");
     nodes.agree(1);
-    let (leader, before) = (nodes.leader().id, nodes.leader().group.leadership());
+    let leader = nodes.leader().id;
+    let before = nodes.leader().group.leadership();
     std::thread::sleep(config.election_max * 2 + config.election_min);
     assert_eq!(nodes.node(leader.0).group.leadership(), before);
     nodes.kill(leader.0);

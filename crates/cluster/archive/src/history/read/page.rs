@@ -385,6 +385,7 @@ impl Draft<'_> {
             ..
         } = self;
         let wanted = search.wanted;
+        debug_assert!(self.page.count <= wanted.limit && self.page.mentions <= self.page.count);
         if search.is_by_kind && wanted.is_newest_first && self.visits >= search.visits_max {
             // The search has passed the oldest message. Another page would report a false gap.
             next.take_if(|it| it.position <= completeness.floor.0);

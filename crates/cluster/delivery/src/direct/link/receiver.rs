@@ -93,7 +93,8 @@ impl LinkReceiver {
     ) -> Option<()> {
         tracing::debug!("incoming link opened");
         let source = self.source(peer.node);
-        let (mut delayed, mut delays) = (None, magpie_task::ticks(ACK_WITHIN));
+        let mut delayed = None;
+        let mut delays = magpie_task::ticks(ACK_WITHIN);
         let mut stopped = pin!(self.partitions.stop.cancelled());
         loop {
             let frame = tokio::select! {
@@ -109,6 +110,10 @@ impl LinkReceiver {
                 return None;
             }
             if frame.count > 0 {
+                debug_assert!(
+                    frame.first <= taken.upto + 1,
+                    "no direct message is skipped"
+                );
                 // This precedes the delivery, so that every answer gets a later stamp.
                 self.partitions.hybrid_clock.observe(frame.retained_stamp);
                 self.deliver(&source, &frame, taken.upto).await?;

@@ -125,7 +125,8 @@ impl LinkQueue {
     pub(super) fn push(&self, burst: Burst, pending: Option<&Arc<Pending>>) -> Vec<QoS> {
         let mut dropped = Vec::new();
         let mut queue = self.inner.queue.lock();
-        let (at, is_awaited) = (Instant::now(), pending.is_some() || burst.has_retained);
+        let at = Instant::now();
+        let is_awaited = pending.is_some() || burst.has_retained;
         for (qos, bytes) in burst.messages {
             let weight = weight(&bytes);
             if queue.closed || queue.bytes + weight > self.inner.bytes_max {
@@ -255,6 +256,10 @@ impl LinkQueue {
             queue.first += 1;
             settled.extend(queued.pending);
         }
+        debug_assert!(
+            queue.closed || !queue.messages.is_empty() || (queue.bytes == 0 && queue.awaited == 0),
+            "the totals are those of the queued messages"
+        );
         (self.inner.acknowledged).send_modify(|acknowledged| *acknowledged += queue.first - first);
         drop(queue);
         settled
@@ -310,7 +315,8 @@ impl Queue {
 
     /// Builds a frame from as many [unsent](Self::unsent) messages as fit.
     fn frame(&mut self, next: u64) -> proto::LinkFrame {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for message in self.unsent(next).take(FRAME_MESSAGES) {
             if count > 0 && bytes + message.len() > FRAME_BYTES {
                 break;
@@ -322,6 +328,10 @@ impl Queue {
         for message in self.unsent(next).take(count as usize) {
             messages.extend_from_slice(message);
         }
+        debug_assert!(
+            count <= 1 || bytes <= FRAME_BYTES,
+            "only a single message exceeds a frame"
+        );
         let first = next.max(self.first);
         let may_delay_ack = self.awaited == 0 && self.bytes < DELAYED_BYTES_MAX;
         if may_delay_ack {
@@ -354,7 +364,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_burst_is_queued_as_far_as_there_is_room_and_cut_into_frames() {
         let peer = SilentLeader::of(PartitionId(0));
-        let (room, stop) = (2 * FRAME_BYTES, CancellationToken::new());
+        let room = 2 * FRAME_BYTES;
+        let stop = CancellationToken::new();
         let link = LinkQueue::start(
             NodeId(2),
             peer.partitions.channels,

@@ -63,10 +63,8 @@ impl Takeover {
         epoch: Epoch,
         within: Duration,
     ) -> Option<Option<StoredSession>> {
-        let (groups, leaders) = (
-            &self.inner.partitions.groups,
-            &self.inner.partitions.leaders,
-        );
+        let groups = &self.inner.partitions.groups;
+        let leaders = &self.inner.partitions.leaders;
         let partition = self.partition_of(client);
         // Waiting for the attach rules out a blank replica. Index 0 waits for nothing, so the replica has to be chosen with care.
         let group = match epoch.index() {
@@ -108,7 +106,8 @@ impl Takeover {
         self.inner.partitions.check_formed()?;
         let client = Text::try_from(request.client)
             .map_err(|_| Status::invalid_argument("not a client id"))?;
-        let (client, epoch) = (ClientId(client), Epoch(request.epoch));
+        let client = ClientId(client);
+        let epoch = Epoch(request.epoch);
         let session = self
             .load_here(&client, epoch, APPLIED_WITHIN)
             .await

@@ -73,7 +73,8 @@ impl Takeover {
         if !stream.hold(&client, batch) {
             return;
         }
-        let (stream, takeover) = (stream.clone(), self.clone());
+        let stream = stream.clone();
+        let takeover = self.clone();
         magpie_task::spawn(async move {
             loop {
                 let mut sent = pin!(takeover.sent(batch));
@@ -145,11 +146,12 @@ impl Takeover {
             index: request.index,
         };
         let parts = &self.inner;
-        match parts.sent.wait(&parts.partitions.groups, batch).await {
-            true => Ok(proto::SentReply {}),
-            false => Err(Status::failed_precondition(
+        if parts.sent.wait(&parts.partitions.groups, batch).await {
+            Ok(proto::SentReply {})
+        } else {
+            Err(Status::failed_precondition(
                 "this node does not lead the partition",
-            )),
+            ))
         }
     }
 }

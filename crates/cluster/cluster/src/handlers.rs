@@ -1,4 +1,4 @@
-//! The calls of this crate, and the handlers of all features.
+//! The handlers of all features.
 
 use std::sync::Arc;
 
@@ -10,27 +10,6 @@ use crate::appends::Appends;
 use crate::backup::source_server;
 use crate::operator::inspect;
 use crate::{Eraser, Event, Features, NodeQueries, erasure, scheduled};
-
-magpie_rpc::messages!(pub(crate) mod proto = "magpie.cluster.v1");
-
-magpie_rpc::calls! {
-    impl Call {
-        ErasureStatusRequest -> ErasureStatusReply = "/magpie.cluster.v1.Partitions/ErasureStatus",
-            idempotent();
-        ErasureRecordRequest -> ErasureRecordReply = "/magpie.cluster.v1.Partitions/ErasureRecord",
-            idempotent();
-        ScheduledRequest -> ScheduledReply = "/magpie.cluster.v1.Partitions/Scheduled",
-            idempotent();
-        CopiesRequest -> CopiesReply = "/magpie.cluster.v1.Partitions/Copies", idempotent();
-        ListRequest -> ListReply = "/magpie.cluster.v1.Sessions/List", idempotent();
-        HideRequest -> HideReply = "/magpie.cluster.v1.Sessions/Hide", idempotent(), on(Waiting);
-        AskRequest -> AskReply = "/magpie.cluster.v1.Operators/Ask", on(Operators);
-    }
-    impl StreamCall {
-        BackupRequest -> BackupReply = "/magpie.cluster.v1.Backups/Collect",
-            on(Operators), unlimited_replies();
-    }
-}
 
 /// Completes the handlers of the control plane. The server must keep the result.
 pub(crate) fn serve(

@@ -1,16 +1,10 @@
-//! The calls of the control plane, their handlers, and the encodings of their fields.
+//! The calls of the control plane, and the encodings of their fields.
+//! The files in `/proto/control` document their messages.
 
-use std::sync::Arc;
-
-use magpie_rpc::Handlers;
 use magpie_state::ClusterId;
 use tonic::Status;
 
-use crate::ControlGroup;
-use crate::formation_service::FormationService;
-use crate::membership_service::MembershipService;
-
-magpie_rpc::messages!(pub(crate) mod proto = "magpie.membership.v1");
+magpie_rpc::messages!(pub(crate) use "magpie.membership.v1");
 
 magpie_rpc::calls! {
     impl Call {
@@ -33,30 +27,6 @@ magpie_rpc::calls! {
         ProbeRequest -> ProbeReply = "/magpie.membership.v1.Membership/StreamProbe";
         RelayFrame -> RelayFrame = "/magpie.membership.v1.Membership/Relay";
     }
-}
-
-pub(crate) fn add_handlers(
-    handlers: &mut Handlers,
-    for_strangers: FormationService,
-    for_members: MembershipService,
-) {
-    let formation = &Arc::new(for_strangers);
-    handlers.add_with_peer(formation, FormationService::hello);
-    handlers.add(formation, FormationService::found);
-    handlers.add_with_peer(formation, FormationService::join);
-    handlers.add_with_peer(formation, FormationService::announce);
-    handlers.add_with_peer(formation, FormationService::judge);
-
-    let control = &Arc::new(for_members.control.clone());
-    handlers.add(control, ControlGroup::serve_applied);
-    handlers.add(control, ControlGroup::serve_proposal);
-
-    let membership = &Arc::new(for_members);
-    handlers.add_with_peer(membership, MembershipService::ping);
-    handlers.add_stream(membership, MembershipService::stream_ping);
-    handlers.add_stream(membership, MembershipService::stream_probe);
-    handlers.add_stream(membership, MembershipService::stream_control_index);
-    handlers.add_stream(membership, MembershipService::relay);
 }
 
 pub(crate) fn to_json(value: &impl serde::Serialize) -> Vec<u8> {
