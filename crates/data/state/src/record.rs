@@ -20,7 +20,6 @@ mod share;
 mod skim;
 mod source;
 mod subscription;
-#[rustfmt::skip]
 mod version;
 mod will;
 

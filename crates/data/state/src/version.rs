@@ -1,10 +1,13 @@
 //! Data formats. One version number covers everything that nodes store or replicate: commands, records, rows and small files.
 
 mod features;
+mod has_format;
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+
+pub(crate) use has_format::{HasFormat, formats};
 
 /// A data format.
 ///
@@ -17,9 +20,12 @@ use serde::{Deserialize, Serialize};
 /// 1. Name the feature in `version/features.rs`, and use only that name in its gates. If the newest
 ///    format is released, begin a block for the next one, and move [`NEWEST`](Self::NEWEST) there.
 /// 2. Add the variant or field, with its encoding. Decode and apply it in every format.
-/// 3. Give it its format in `record/version.rs`, `partition/command/version.rs` or `control/command/version.rs`. The crate does not compile
-///    until you do, because their patterns name every variant and field: never shorten one with `_ =>` or `..`. If you extend a struct that
-///    they do not take apart yet, do so now.
+/// 3. Give it its format. A variant names it after `since`, in its line of `layout!`; control
+///    commands are JSON, and have their lines in `control/command/version.rs`. A new field of a
+///    released variant goes after `with` in that line, and its type implements `HasFormat`, as in
+///    `record/version.rs`. The crate does not compile until you edit these places, because they
+///    name every variant and field: never shorten a pattern there with `_ =>` or `..`. If you
+///    extend a struct that has no `HasFormat` yet, add it now.
 /// 4. Propose it without a check. The Raft group refuses a command that is too new, and the stream refuses such a record. A refused control
 ///    command returns its [`Requirement`](crate::control::Requirement), which the API reports with status 409. Call `Cluster::allows` only
 ///    to fall back to an older behavior, or to refuse before another side effect.
@@ -55,11 +61,6 @@ impl Version {
     /// This format if its feature `is_used`, and otherwise the first.
     pub(crate) const fn when(self, is_used: bool) -> Self {
         if is_used { self } else { Self::FIRST }
-    }
-
-    /// The newest format that any of `parts` needs.
-    pub(crate) fn newest_of<T>(parts: impl IntoIterator<Item = T>, of: impl Fn(T) -> Self) -> Self {
-        parts.into_iter().map(of).max().unwrap_or_default()
     }
 }
 

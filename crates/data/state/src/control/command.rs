@@ -2,7 +2,6 @@
 //!
 //! Route changes are frequent, so they are binary. All other commands are JSON, in which released names of variants and fields must not change.
 
-#[rustfmt::skip]
 mod version;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -6,7 +6,6 @@
 pub(super) mod answer;
 mod end_stream;
 mod tick;
-#[rustfmt::skip]
 mod version;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -282,45 +281,48 @@ const APPEND: u8 = 1;
 
 layout! {
     enum PartitionCommand {
-        2 => EndStream { stream },
-        3 => ForgetSkipped { below },
-        4 => Configure { partition, partitions: read_nonzero },
-        5 => Tick { elapsed_ms },
-        6 => OutboxDone { target, upto },
-        7 => Trim { upto, keep },
-        8 => ForgetKept { positions },
-        9 => EvictUpTo { upto, lost },
-        10 => Assign { assignments },
-        11 => DropMembers { join_ids },
-        20 => SetLimits(limits),
-        21 => DropQueued { losses },
-        22 => Evict { positions, lost },
-        23 => RaiseVersion { to },
-        24 => SetEvents { is_on },
-        25 => EmitEvents,
-        26 => AnnounceQueued { partition, late, messages },
-        27 => ComputeDigest { part, parts: read_nonzero },
-        28 => AssignInOrder { assignments },
-        29 => ExpireRetained { now_ms },
-        30 => ConfirmMemberships { upto },
-        31 => CompleteErasures { upto, now_ms },
-        32 => TrimErasureRecord(limits),
-        33 => Backfill(step),
-        34 => DeferErasures { upto, cleared, now_ms },
-        35 => EmitConnectionEvents { now_ms, is_on },
-        40 => Push(step),
-        41 => Withdraw(step),
-        42 => PushPreviews { step, events },
-        43 => WithdrawQueued { step, queue },
-        50 => FlagLoss { topics },
-        51 => FlagReaders { targets, upto },
-        60 => History(command),
-        61 => ReleaseErasures { upto },
-        62 => ForgetErasures { upto },
-        63 => AnnounceErasures { upto },
-        65 => Sinks(command),
+        2 => EndStream { stream } since FIRST,
+        3 => ForgetSkipped { below } since FIRST,
+        4 => Configure { partition, partitions: read_nonzero } since FIRST,
+        5 => Tick { elapsed_ms } since FIRST,
+        6 => OutboxDone { target, upto } since FIRST,
+        7 => Trim { upto, keep } since FIRST,
+        8 => ForgetKept { positions } since FIRST,
+        9 => EvictUpTo { upto, lost } since FIRST,
+        10 => Assign { assignments } since FIRST,
+        11 => DropMembers { join_ids } since FIRST,
+        20 => SetLimits(limits) since FIRST with (limits),
+        21 => DropQueued { losses } since FIRST,
+        22 => Evict { positions, lost } since FIRST,
+        23 => RaiseVersion { to } since FIRST with (to),
+        24 => SetEvents { is_on } since SESSION_EVENTS,
+        25 => EmitEvents since SESSION_EVENTS,
+        26 => AnnounceQueued { partition, late, messages } since SESSION_EVENTS,
+        27 => ComputeDigest { part, parts: read_nonzero } since REPLICA_COMPARISON,
+        28 => AssignInOrder { assignments } since ORDERED_SHARES,
+        29 => ExpireRetained { now_ms } since RETAINED_EXPIRY,
+        30 => ConfirmMemberships { upto } since MEMBERSHIPS,
+        31 => CompleteErasures { upto, now_ms } since ERASURE_RECORD,
+        32 => TrimErasureRecord(limits) since ERASURE_RECORD,
+        33 => Backfill(step) since MEMBERSHIP_DIRECTORY,
+        34 => DeferErasures { upto, cleared, now_ms } since DEFERRED_ERASURES,
+        35 => EmitConnectionEvents { now_ms, is_on } since CONNECTION_EVENTS,
+        40 => Push(step) since PUSH_EVENTS,
+        41 => Withdraw(step) since WITHDRAWALS,
+        42 => PushPreviews { step, events } since COPY_ERASURES,
+        43 => WithdrawQueued { step, queue } since QUEUED_WITHDRAWALS,
+        50 => FlagLoss { topics } since LOSS_FLAGS,
+        51 => FlagReaders { targets, upto } since LOSS_FLAGS,
+        60 => History(command) since HISTORY with (command),
+        61 => ReleaseErasures { upto } since ERASURE,
+        62 => ForgetErasures { upto } since ERASURE,
+        63 => AnnounceErasures { upto } since FORMER_CHAT_NOTICES,
+        65 => Sinks(command) since SINKS with (command),
     }
-    except { Append }
+    except {
+        // The records of a batch have their own formats.
+        Append(append) since FIRST,
+    }
 }
 layout! { struct GroupAssignments { group, upto, assignments } }
 layout! { struct Assignment { position, member, qos } }

@@ -69,10 +69,11 @@ impl From<ConnectionRecord> for Record {
 
 layout! {
     enum ConnectionRecord {
-        1 => Opened { client: read_compact, details },
-        2 => Closed { client: read_compact, epoch, details, time_ms, cause: read_compact },
-        3 => Forget(user),
-        4 => Receipts { client, epoch, user, events },
+        1 => Opened { client: read_compact, details } since CONNECTION_EVENTS,
+        2 => Closed { client: read_compact, epoch, details, time_ms, cause: read_compact }
+            since CONNECTION_EVENTS,
+        3 => Forget(user) since CONNECTION_EVENTS,
+        4 => Receipts { client, epoch, user, events } since RECEIPTS,
     }
 }
 layout! {

@@ -4,46 +4,61 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::progress::{put_bindings, read_bindings};
 use super::{CloseKind, Publish, Record};
-use crate::DecodeError;
 use crate::wire::{
     Decoded, Wire, layout, put_count, put_some, read, read_client, read_epoch, read_flags, read_if,
     read_list, read_u8,
 };
+use crate::{DecodeError, Version};
 
 layout! {
     enum Record {
-        2 => Fence { client, epoch, against },
-        3 => Unfence { client, epoch },
-        5 => LeaveShare { filter, member, session, sent },
-        8 => Subscribe { client, epoch, subscriptions },
-        9 => Unsubscribe { client, epoch, filters, inflight },
-        11 => Received { client, epoch, packet_ids },
-        12 => Progress { floors, laggards, joined },
-        13 => Release { client, session, packet_id },
-        15 => DetachShare { member, sent },
-        16 => ShareDone { done },
-        17 => FenceStream { stream },
-        20 => ReportLost { partition, topics },
-        22 => SubscribeOffline { client, session, subscriptions, ended },
-        23 => SetExpiry { client, epoch, session_expiry_s },
-        24 => ShareTooLarge { member, join_id, position, packet_bytes_max },
-        25 => EraseRetained { topic, owner },
-        27 => PauseShare { member, sent },
-        28 => ResumeShare { member },
-        30 => TopicMembership(record),
-        31 => CountLost { client, epoch, messages },
-        40 => ClientSeen { client, at_ms },
-        41 => NodeAlive { at_ms },
-        42 => MarkDeleted { client },
-        43 => Connection(record),
-        50 => Loss(record),
-        61 => Erase { erasure, at_ms },
-        62 => Qos0Lost { loss, preceding },
-        70 => Replay(record),
-        71 => Schedule(record),
-        72 => DelayedWill(will),
+        2 => Fence { client, epoch, against } since FIRST,
+        3 => Unfence { client, epoch } since FIRST,
+        5 => LeaveShare { filter, member, session, sent } since FIRST,
+        8 => Subscribe { client, epoch, subscriptions } since FIRST with (subscriptions),
+        9 => Unsubscribe { client, epoch, filters, inflight } since FIRST with (inflight),
+        11 => Received { client, epoch, packet_ids } since FIRST,
+        12 => Progress { floors, laggards, joined } since FIRST,
+        13 => Release { client, session, packet_id } since FIRST,
+        15 => DetachShare { member, sent } since FIRST,
+        16 => ShareDone { done } since FIRST,
+        17 => FenceStream { stream } since FIRST,
+        20 => ReportLost { partition, topics } since FIRST,
+        22 => SubscribeOffline { client, session, subscriptions, ended }
+            since SERVER_SUBSCRIPTIONS with (subscriptions),
+        23 => SetExpiry { client, epoch, session_expiry_s } since EXPIRY_UPDATES,
+        24 => ShareTooLarge { member, join_id, position, packet_bytes_max } since SHARE_DECLINES,
+        25 => EraseRetained { topic, owner } since ERASURE,
+        27 => PauseShare { member, sent } since SHARE_PAUSES,
+        28 => ResumeShare { member } since SHARE_PAUSES,
+        30 => TopicMembership(record) since MEMBERSHIPS with (record),
+        31 => CountLost { client, epoch, messages } since LOSS_COUNTS,
+        40 => ClientSeen { client, at_ms } since LAST_SEEN,
+        41 => NodeAlive { at_ms } since LAST_SEEN,
+        42 => MarkDeleted { client } since SESSION_DELETION_MARKS,
+        43 => Connection(record) since CONNECTION_EVENTS with (record),
+        50 => Loss(record) since LOSS_FLAGS with (record),
+        61 => Erase { erasure, at_ms } since ERASURE with (erasure),
+        62 => Qos0Lost { loss, preceding } since QOS0_GAPS,
+        70 => Replay(record) since REPLAYS with (record),
+        71 => Schedule(record) since SCHEDULED_MESSAGES with (record),
+        72 => DelayedWill(will) since DELAYED_WILLS with (will.publish),
     }
-    except { Publish, JoinShare, Attach, Detach, Bind, SettleShare }
+    except {
+        Publish(publish) since FIRST with (publish),
+        JoinShare { filter, member, qos, session, in_order }
+            since FIRST with (Version::ORDERED_SHARES.when(*in_order)),
+        Attach { client, clean_start, session_expiry_s, will, owner, replaces_foreign, replaces }
+            since FIRST with (
+                will,
+                Version::CONDITIONAL_ATTACH.when(replaces.is_some()),
+                Version::SESSION_REPLACEMENT.when(*replaces_foreign)
+            ),
+        Detach { client, epoch, close_kind, session_expiry_s, last }
+            since FIRST with (close_kind, last),
+        Bind { client, epoch, bindings } since FIRST with (bindings),
+        SettleShare { client, epoch, deliveries } since FIRST,
+    }
 }
 
 pub(super) const PUBLISH: u8 = 1;

@@ -74,13 +74,13 @@ struct Index {
 
 layout! {
     enum Erasure {
-        1 => Message(topic: read_compact, position),
-        2 => Topic(topic: read_compact),
-        3 => Sender(user: read_compact),
-        4 => Leftovers { is_urgent },
-        5 => Expired { until_ms },
-        6 => FormerMembers,
-        7 => Copies(topic: read_compact, key),
+        1 => Message(topic: read_compact, position) since ERASURE,
+        2 => Topic(topic: read_compact) since ERASURE,
+        3 => Sender(user: read_compact) since ERASURE,
+        4 => Leftovers { is_urgent } since ERASURE,
+        5 => Expired { until_ms } since EXPIRY_ERASURE,
+        6 => FormerMembers since MEMBERSHIP_FILES,
+        7 => Copies(topic: read_compact, key) since COPY_ERASURES,
     }
 }
 

@@ -71,11 +71,11 @@ impl From<LossRecord> for Record {
 
 layout! {
     enum LossRecord {
-        1 => Topics { partition, topics },
-        2 => Partition { partition, upto },
-        3 => Session { client, session },
-        4 => Resuming { client, epoch },
-        5 => Confirm { client, epoch, needs_event },
+        1 => Topics { partition, topics } since LOSS_FLAGS,
+        2 => Partition { partition, upto } since LOSS_FLAGS,
+        3 => Session { client, session } since LOSS_FLAGS,
+        4 => Resuming { client, epoch } since LOSS_FLAGS,
+        5 => Confirm { client, epoch, needs_event } since LOSS_FLAGS,
     }
 }
 layout! { struct LostTopic { topic, first, last, messages } }

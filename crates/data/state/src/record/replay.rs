@@ -91,9 +91,9 @@ layout! {
 layout! { struct ReplayRecord { client, epoch, change } }
 layout! {
     enum ReplayChange {
-        1 => Begin(replays),
-        2 => Step { parity, cursors },
-        3 => End(numbers),
+        1 => Begin(replays) since REPLAYS with (replays),
+        2 => Step { parity, cursors } since REPLAYS with (cursors),
+        3 => End(numbers) since REPLAY_TERMS,
     }
 }
 

@@ -92,11 +92,12 @@ pub struct ScheduleSize {
 
 layout! {
     enum ScheduleRecord {
-        1 => Add { permit, due_ms, limits, publish },
-        2 => Cancel(position),
-        3 => CancelUser(user),
-        4 => Erase { topic, position, user, at_ms },
-        5 => AddCertified { permit, due_ms, limits, certificates, publish },
+        1 => Add { permit, due_ms, limits, publish } since SCHEDULED_MESSAGES with (publish),
+        2 => Cancel(position) since SCHEDULED_MESSAGES,
+        3 => CancelUser(user) since SCHEDULED_MESSAGES,
+        4 => Erase { topic, position, user, at_ms } since SCHEDULED_DELETES,
+        5 => AddCertified { permit, due_ms, limits, certificates, publish }
+            since SCHEDULED_CERTIFICATES with (publish),
     }
 }
 layout! { enum Permit as u8 { Unrestricted, User, Client, RestrictedClient, OwnRules, Member } }

@@ -7,14 +7,21 @@
 /// layout! { struct Epoch(u64) }
 /// layout! { struct Cursor { partition, floor, done } }
 /// layout! { enum Backfill as u8 { NotBegun, Sending, Sent, Complete } }
-/// layout! { enum ReplayChange { 1 => Begin(replays), 2 => Step { parity, cursors } } }
+/// layout! {
+///     enum ReplayChange {
+///         2 => Step { parity, cursors } since REPLAYS with (cursors),
+///         3 => End(numbers) since REPLAY_TERMS,
+///     }
+/// }
 /// ```
 ///
 /// A variant begins with its tag, in one byte. With `as u8`, the tag is the discriminant.
-/// `field: function` names another reader for a field, such as `read_compact`.
+/// `field: function` names another reader for a field, such as `read_compact`. `since` and `with`
+/// give a variant's data format, as in [`formats!`](crate::version::formats).
 ///
-/// An enum whose list is followed by `except { Variant, … }` gets only the methods `put_listed` and
-/// `read_listed`. Its own writer and reader handle the exceptions, and call these for the rest.
+/// An enum whose list is followed by `except { … }`, with variants that have no tag, gets the
+/// methods `put_listed` and `read_listed` instead. Its own writer and reader handle the exceptions,
+/// and call these for the rest.
 macro_rules! layout {
     (struct $name:ident($inner:ty)) => {
         impl $crate::wire::Wire for $name {
@@ -79,10 +86,23 @@ macro_rules! layout {
                 $tag:literal => $variant:ident
                 $({ $($field:ident $(: $field_reader:ident)?),+ })?
                 $(( $($item:ident $(: $item_reader:ident)?),+ ))?
+                since $since:ident $(with $parts:tt)?
             ),+ $(,)?
         }
-        except { $($exception:ident),* }
+        except {
+            $(
+                $exception:ident $exception_fields:tt
+                since $exception_since:ident $(with $exception_parts:tt)?,
+            )*
+        }
     ) => {
+        $crate::version::formats! {
+            enum $name {
+                $($variant $({ $($field),+ })? $(( $($item),+ ))? since $since $(with $parts)?,)+
+                $($exception $exception_fields since $exception_since $(with $exception_parts)?,)*
+            }
+        }
+
         impl $name {
             fn put_listed(&self, out: &mut impl bytes::BufMut) {
                 match self {

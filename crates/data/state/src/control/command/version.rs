@@ -1,12 +1,14 @@
-//! The control commands that need a data format above the floor, and the error that refuses them in an older one. [`Version`] explains why no
-//! pattern here has a wildcard or a `..`.
-#![deny(clippy::wildcard_enum_match_arm)]
-#![deny(clippy::match_wildcard_for_single_variants)]
+//! The data format of each control command, and the error that refuses it in an older one.
+//!
+//! These commands are JSON, so they have no `layout!` that could name their formats. Every feature
+//! up to the [floor](Version::FLOOR) counts as `FIRST` here, because a node whose cluster is below
+//! the floor proposes only what the first format has.
 
 use magpie_access::{Action, BanTarget, Change, Limits, Rule, Scope, User, Who};
 
 use super::{ControlCommand, RouteChange};
 use crate::control::{Service, Slowness};
+use crate::version::{HasFormat, formats};
 use crate::{HistoryChange, Restrictions, SinkChange, SinkStart, Version};
 
 /// The data format that a feature needs. It is displayed as the error for a cluster that still writes an older one.
@@ -27,250 +29,151 @@ impl Requirement {
         version: Version::CHAT_RULES,
         feature: "a history rule with the option chats",
     };
-    const BACKUP_IDS: Self = Self {
-        version: Version::BACKUP_IDS,
-        feature: "recording the id of a backup",
-    };
-    const RULE_REPLACEMENT: Self = Self {
-        version: Version::RULE_REPLACEMENT,
-        feature: "a guarded replacement of a rule",
-    };
 }
 
 impl ControlCommand {
     /// The oldest data format in which this command may be proposed.
     #[must_use]
     pub fn version(&self) -> Version {
-        Version::newest_of(self.requirement(), |it| it.version)
+        self.format()
     }
 
-    /// The requirement of the command beyond the [floor](Version::FLOOR). Below the floor, a node proposes only what the first format has.
+    /// The requirement of the command beyond the [floor](Version::FLOOR).
     #[must_use]
     pub fn requirement(&self) -> Option<Requirement> {
-        match self {
-            Self::Form {
-                cluster: _,
-                settings: _,
-                members: _,
-                version: _,
-            }
-            | Self::PrepareRaise(_)
-            | Self::CancelRaise
-            | Self::CommitRaise {
-                raise: _,
-                confirmed: _,
-            }
-            | Self::Join {
-                member: _,
-                replaces: _,
-                newest: _,
-            }
-            | Self::Announce {
-                member: _,
-                previous: _,
-            }
-            | Self::MarkDown {
-                node: _,
-                incarnation: _,
-            }
-            | Self::Remove { node: _ }
-            | Self::SetReplicas {
-                partition: _,
-                replicas: _,
-            }
-            | Self::SetReplicationFactor { factor: _ }
-            | Self::MarkFounded { partitions: _ }
-            | Self::MarkUnavailable { partitions: _ }
-            | Self::LiftUnavailable {
-                marks: _,
-                confirmed: _,
-            }
-            | Self::SetDirect { filters: _ }
-            | Self::SetService {
-                node: _,
-                incarnation: _,
-                service:
-                    Service {
-                        revision: _,
-                        set_aside:
-                            None
-                            | Some(
-                                Slowness::Disk
-                                | Slowness::Network
-                                | Slowness::Cpu
-                                | Slowness::Crashes,
-                            ),
-                        is_withdrawn: _,
-                    },
-            }
-            | Self::SetSharedSettings(_)
-            | Self::SetZone { node: _, zone: _ }
-            | Self::SetBudget { node: _, offer: _ }
-            | Self::ReportMemory { uses: _ }
-            | Self::UseTopicMemberships
-            | Self::RecordBackup {
-                started_ms: _,
-                is_correction: _,
-            }
-            | Self::History(
-                HistoryChange::Set {
-                    filter: _,
-                    retention_s: _,
-                    bytes_max: _,
-                    edit_within_s: _,
-                    announces_erasures: _,
-                    has_chats: false,
-                    stores_qos0: _,
-                    user_bytes_per_day: _,
-                    restrictions:
-                        Restrictions {
-                            only_stored: _,
-                            expiry_intervals_s: _,
-                        },
-                    now_ms: _,
-                }
-                | HistoryChange::Remove { filter: _ },
-            )
-            | Self::Sinks(
-                SinkChange::Update {
-                    id: _,
-                    destination: _,
-                    bytes_max: _,
-                    stores_qos0: _,
-                }
-                | SinkChange::Pause(_)
-                | SinkChange::Resume(_)
-                | SinkChange::Remove(_)
-                | SinkChange::Fail {
-                    revision: _,
-                    reason: _,
-                }
-                | SinkChange::Suspend { revision: _ },
-            ) => None,
-            Self::Routes {
-                node: _,
-                incarnation: _,
-                changes,
-            } => changes.iter().find_map(
-                |RouteChange {
-                     filter: _,
-                     members: _,
-                 }| None,
-            ),
-            Self::Sinks(SinkChange::Add(sink)) => match sink.start {
-                SinkStart::Now | SinkStart::History { from_ms: _ } => None,
-            },
-            Self::History(HistoryChange::Set {
-                filter: _,
-                retention_s: _,
-                bytes_max: _,
-                edit_within_s: _,
-                announces_erasures: _,
-                has_chats: true,
-                stores_qos0: _,
-                user_bytes_per_day: _,
-                restrictions: _,
-                now_ms: _,
-            }) => Some(Requirement::CHAT_RULES),
-            Self::BeginBackup { id: _ } => Some(Requirement::BACKUP_IDS),
-            Self::Access(change) => of_access(change),
-        }
+        let feature = match self {
+            Self::History(HistoryChange::Set { has_chats: true, .. }) => Requirement::CHAT_RULES.feature,
+            Self::BeginBackup { .. } => "recording the id of a backup",
+            Self::Access(Change::ReplaceRule { .. }) => "a guarded replacement of a rule",
+            _ => "this change",
+        };
+        let version = self.version();
+        (version > Version::FLOOR).then_some(Requirement { version, feature })
     }
 }
 
-fn of_access(change: &Change) -> Option<Requirement> {
-    match change {
-        Change::SetUser {
-            name: _,
-            user:
-                User {
-                    password: _,
-                    scram: _,
-                    is_superuser: _,
-                    limits,
-                    is_managed: _,
-                },
-            expect: _,
-        }
-        | Change::SetLimits { name: _, limits } => {
-            let Limits {
-                publish_rate: _,
-                publish_bytes_rate: _,
-                max_packet_size: _,
-                user_sessions_max: _,
-                history_exempt: _,
-            } = limits;
-            None
-        }
-        Change::AddRule { rule } => of_rule(rule),
-        Change::ReplaceRule { id: _, rule } => of_rule(rule).or(Some(Requirement::RULE_REPLACEMENT)),
-        Change::AddRules { rules } | Change::ReplaceRules { rules, remove: _ } => {
-            rules.iter().find_map(of_rule)
-        }
-        Change::AddApiKey { key } | Change::SetApiKey { key } => match key.scope {
-            Scope::Read | Scope::Publish | Scope::Backend | Scope::Admin | Scope::Backup => None,
-        },
-        Change::AddBan {
-            target,
-            ban: _,
-            now_ms: _,
-        }
-        | Change::RemoveBan { target, now_ms: _ } => match target {
-            BanTarget::Client(_)
-            | BanTarget::User(_)
-            | BanTarget::Address(_)
-            | BanTarget::Network(_)
-            | BanTarget::Key(_) => None,
-        },
-        Change::SetPassword {
-            name: _,
-            password: _,
-            scram: _,
-        }
-        | Change::RenewPassword {
-            name: _,
-            was: _,
-            password: _,
-        }
-        | Change::SetSuperuser {
-            name: _,
-            is_superuser: _,
-        }
-        | Change::RemoveUser { name: _ }
-        | Change::RemoveRule { id: _ }
-        | Change::RemoveApiKey { name: _ }
-        | Change::RevokeTokens {
-            user: _,
-            revocation: _,
-        }
-        | Change::TidyRevocations {
-            revision: _,
-            earlier_ms: _,
-            later_ms: _,
-        }
-        | Change::RemoveRuleUnlessLast { id: _ }
-        | Change::EndRevocations {
-            now_ms: _,
-            expired_before_s: _,
-        }
-        | Change::LiftRevocation { user: _ }
-        | Change::LiftLowestIat
-        | Change::EraseRevokedName { user: _ } => None,
+formats! {
+    enum ControlCommand {
+        Form { cluster, settings, members, version } since FIRST,
+        Join { member, replaces, newest } since FIRST,
+        Announce { member, previous } since FIRST,
+        MarkDown { node, incarnation } since FIRST,
+        Remove { node } since FIRST,
+        SetZone { node, zone } since FIRST,
+        SetBudget { node, offer } since FIRST,
+        ReportMemory { uses } since FIRST,
+        SetReplicas { partition, replicas } since FIRST,
+        SetReplicationFactor { factor } since FIRST,
+        MarkFounded { partitions } since FIRST,
+        MarkUnavailable { partitions } since FIRST,
+        LiftUnavailable { marks, confirmed } since FIRST,
+        Routes { node, incarnation, changes } since FIRST with (changes),
+        SetDirect { filters } since FIRST,
+        SetSharedSettings(settings) since FIRST,
+        History(change) since FIRST with (change),
+        Sinks(change) since FIRST with (change),
+        Access(change) since FIRST with (change),
+        UseTopicMemberships since FIRST,
+        SetService { node, incarnation, service } since FIRST with (service),
+        BeginBackup { id } since BACKUP_IDS,
+        RecordBackup { started_ms, is_correction } since FIRST,
+        PrepareRaise(raise) since FIRST,
+        CancelRaise since FIRST,
+        CommitRaise { raise, confirmed } since FIRST,
     }
 }
+formats! { struct RouteChange { filter, members } }
+formats! { struct Service { revision, set_aside, is_withdrawn } with (set_aside) }
+formats! {
+    enum Slowness { Disk since FIRST, Network since FIRST, Cpu since FIRST, Crashes since FIRST }
+}
 
-const fn of_rule(rule: &Rule) -> Option<Requirement> {
-    let Rule {
-        effect: _,
-        action: Action::Publish | Action::Subscribe | Action::All | Action::History,
-        who:
-            Who::Everybody
-            | Who::Anonymous
-            | Who::User(_)
-            | Who::Client(_)
-            | Who::UserPrefix(_)
-            | Who::ClientPrefix(_),
-        pattern: _,
-    } = rule;
-    None
+formats! {
+    enum HistoryChange {
+        Set {
+            filter, retention_s, bytes_max, edit_within_s, announces_erasures, has_chats,
+            stores_qos0, user_bytes_per_day, restrictions, now_ms
+        } since FIRST with (restrictions, Version::CHAT_RULES.when(*has_chats)),
+        Remove { filter } since FIRST,
+    }
+}
+formats! { struct Restrictions { only_stored, expiry_intervals_s } }
+
+formats! {
+    enum SinkChange {
+        Add(sink) since FIRST with (sink.start),
+        Update { id, destination, bytes_max, stores_qos0 } since FIRST,
+        Pause(id) since FIRST,
+        Resume(id) since FIRST,
+        Remove(id) since FIRST,
+        Fail { revision, reason } since FIRST,
+        Suspend { revision } since FIRST,
+    }
+}
+formats! { enum SinkStart { Now since FIRST, History { from_ms } since FIRST } }
+
+formats! {
+    enum Change {
+        SetUser { name, user, expect } since FIRST with (user),
+        SetLimits { name, limits } since FIRST with (limits),
+        SetPassword { name, password, scram } since FIRST,
+        RenewPassword { name, was, password } since FIRST,
+        SetSuperuser { name, is_superuser } since FIRST,
+        RemoveUser { name } since FIRST,
+        AddRule { rule } since FIRST with (rule),
+        AddRules { rules } since FIRST with (rules),
+        ReplaceRule { id, rule } since RULE_REPLACEMENT with (rule),
+        ReplaceRules { rules, remove } since FIRST with (rules),
+        RemoveRule { id } since FIRST,
+        RemoveRuleUnlessLast { id } since FIRST,
+        AddApiKey { key } since FIRST with (key.scope),
+        SetApiKey { key } since FIRST with (key.scope),
+        RemoveApiKey { name } since FIRST,
+        AddBan { target, ban, now_ms } since FIRST with (target),
+        RemoveBan { target, now_ms } since FIRST with (target),
+        RevokeTokens { user, revocation } since FIRST,
+        TidyRevocations { revision, earlier_ms, later_ms } since FIRST,
+        EndRevocations { now_ms, expired_before_s } since FIRST,
+        LiftRevocation { user } since FIRST,
+        LiftLowestIat since FIRST,
+        EraseRevokedName { user } since FIRST,
+    }
+}
+formats! { struct User { password, scram, is_superuser, limits, is_managed } with (limits) }
+formats! {
+    struct Limits {
+        publish_rate, publish_bytes_rate, max_packet_size, user_sessions_max, history_exempt
+    }
+}
+formats! { struct Rule { effect, action, who, pattern } with (action, who) }
+formats! {
+    enum Action { Publish since FIRST, Subscribe since FIRST, All since FIRST, History since FIRST }
+}
+formats! {
+    enum Who {
+        Everybody since FIRST,
+        Anonymous since FIRST,
+        User(name) since FIRST,
+        Client(id) since FIRST,
+        UserPrefix(prefix) since FIRST,
+        ClientPrefix(prefix) since FIRST,
+    }
+}
+formats! {
+    enum Scope {
+        Read since FIRST,
+        Publish since FIRST,
+        Backend since FIRST,
+        Admin since FIRST,
+        Backup since FIRST,
+    }
+}
+formats! {
+    enum BanTarget {
+        Client(id) since FIRST,
+        User(name) since FIRST,
+        Address(address) since FIRST,
+        Network(network) since FIRST,
+        Key(hash) since FIRST,
+    }
 }

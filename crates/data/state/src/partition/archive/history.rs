@@ -319,10 +319,10 @@ layout! { struct HistoryFloor { index, time_ms } }
 layout! { struct HistoryGap { above, upto, until_ms } }
 layout! {
     enum HistoryCommand {
-        1 => Rules(rules),
-        2 => Floor { rule, floor },
-        3 => Drop { rule, floor, last_missing },
-        4 => Gap { rule, gap },
-        5 => EndWait,
+        1 => Rules(rules) since HISTORY with (rules.rules),
+        2 => Floor { rule, floor } since HISTORY,
+        3 => Drop { rule, floor, last_missing } since HISTORY_GAPS,
+        4 => Gap { rule, gap } since HISTORY_GAPS,
+        5 => EndWait since AWAITED_HISTORY,
     }
 }

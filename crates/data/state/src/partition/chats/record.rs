@@ -13,6 +13,7 @@ use magpie_codec::{QoS, Text, TopicFilter, TopicName};
 pub use self::directory::{DirectoryRecord, FilterHash, UserDigest};
 pub use self::request::{KeptOptions, MembershipCondition, MembershipRequest};
 pub use self::texts::{MembershipTexts, OpaqueText, TextChange};
+use crate::Version;
 use crate::wire::{
     Decoded, Wire, layout, put_list, put_some, read, read_flags, read_if, read_position, read_u8,
     read_u64, read_whole,
@@ -252,18 +253,25 @@ layout! { struct MembershipStart { at_ms, since } }
 layout! { struct MembershipLimits { user_max, partition_max } }
 layout! {
     enum TopicMembershipRecord {
-        2 => Changed { change, start, revision },
-        3 => Synchronize { client, epoch, revision, memberships, covered, since },
-        4 => Started { client, epoch, revision, subscriptions },
-        5 => Mark { user, chat, read, muted_until_ms },
-        7 => Directory(record),
-        8 => ErasedChats { user, chats, is_pending },
-        9 => Clear { user, chat, upto },
-        10 => Request { request, start, based_on, limits, registered },
-        11 => Private { user, chat, text },
-        12 => Close { filter, upto, is_pending },
+        2 => Changed { change, start, revision } since MEMBERSHIPS with (change.options),
+        3 => Synchronize { client, epoch, revision, memberships, covered, since } since MEMBERSHIPS,
+        4 => Started { client, epoch, revision, subscriptions }
+            since MEMBERSHIPS with (subscriptions),
+        5 => Mark { user, chat, read, muted_until_ms } since CHATS,
+        7 => Directory(record) since MEMBERSHIP_DIRECTORY with (record),
+        8 => ErasedChats { user, chats, is_pending } since ERASURE_NOTICES,
+        9 => Clear { user, chat, upto } since CLEARED_CHATS,
+        10 => Request { request, start, based_on, limits, registered }
+            since MEMBERSHIP_TEXTS with (request),
+        11 => Private { user, chat, text } since MEMBERSHIP_TEXTS,
+        12 => Close { filter, upto, is_pending } since GROUP_CLOSING,
     }
-    except { Change }
+    except {
+        Change { change, start, based_on, limits, registered } since MEMBERSHIPS with (
+            change.options,
+            Version::MEMBERSHIP_DIRECTORY.when(registered.is_some())
+        ),
+    }
 }
 
 const CHANGE: u8 = 1;

@@ -11,9 +11,9 @@ use crate::{DecodeError, Publish};
 
 layout! {
     enum SinkCommand {
-        1 => Rules(rules),
-        2 => Step(step),
-        3 => StepOver(step, omissions),
+        1 => Rules(rules) since SINKS with (rules.rules),
+        2 => Step(step) since SINKS,
+        3 => StepOver(step, omissions) since SINK_TEMPLATES,
     }
 }
 layout! { struct SinkOmissions { filtered, expired } }

@@ -90,9 +90,9 @@ layout! { struct FilterHash(u32) }
 layout! { struct UserDigest([u8; 16]) }
 layout! {
     enum DirectoryRecord {
-        1 => AddMembers(entries),
-        2 => RemoveMembers(hash, partition),
-        3 => AddSessions { user, partition, at },
-        4 => RemoveSessions { user, partition, at },
+        1 => AddMembers(entries) since MEMBERSHIP_DIRECTORY,
+        2 => RemoveMembers(hash, partition) since MEMBERSHIP_DIRECTORY,
+        3 => AddSessions { user, partition, at } since MEMBERSHIP_DIRECTORY,
+        4 => RemoveSessions { user, partition, at } since MEMBERSHIP_DIRECTORY,
     }
 }

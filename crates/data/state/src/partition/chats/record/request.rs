@@ -101,8 +101,8 @@ layout! { struct MembershipRequest { change, condition, data } }
 layout! { struct KeptOptions { qos, may_publish, history, receipts } }
 layout! {
     enum MembershipCondition {
-        0 => Always,
-        1 => Absent,
-        2 => Present(kept),
+        0 => Always since MEMBERSHIP_TEXTS,
+        1 => Absent since MEMBERSHIP_TEXTS,
+        2 => Present(kept) since MEMBERSHIP_TEXTS,
     }
 }

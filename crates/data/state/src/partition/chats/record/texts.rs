@@ -114,8 +114,8 @@ impl TextChange {
 
 layout! {
     enum TextChange {
-        0 => Keep,
-        1 => Clear,
-        2 => Set(text),
+        0 => Keep since MEMBERSHIP_TEXTS,
+        1 => Clear since MEMBERSHIP_TEXTS,
+        2 => Set(text) since MEMBERSHIP_TEXTS,
     }
 }
