@@ -37,7 +37,7 @@ use magpie_partitions::Partitions;
 use magpie_partitions::groups::Groups;
 use magpie_partitions::replica_task::{Partition, propose};
 use magpie_state::PartitionId;
-use magpie_state::partition::{PartitionCommand, PartitionState, SinkCommand};
+use magpie_state::partition::{PartitionCommand, SinkCommand};
 use magpie_task::Backoff;
 use tokio::sync::watch;
 
@@ -84,7 +84,7 @@ impl SinkTasks {
         let mut outlets = self.outlets.clone();
         loop {
             let rules = outlets.borrow_and_update().rules.clone();
-            if rules.revision <= group.with_state(PartitionState::sinks_revision) {
+            if rules.revision <= group.with_state(|state| state.sinks().revision()) {
                 if outlets.changed().await.is_err() {
                     return;
                 }

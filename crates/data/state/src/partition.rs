@@ -30,9 +30,6 @@ mod takeovers;
 
 use std::collections::HashSet;
 
-use bytes::Bytes;
-use magpie_failpoint::{Exempt, exempt};
-
 pub use archive::awaited_history::AwaitedHistory;
 pub use archive::history::{
     DISORDER_MS_MAX, HistoryCommand, HistoryExtent, HistoryFloor, HistoryGap, HistoryState,
@@ -40,11 +37,13 @@ pub use archive::history::{
 pub use archive::qos0::Periods;
 pub use archive::series::SeriesSpec;
 pub use archive::sinks::{
-    SinkCommand, SinkCursor, SinkOmissions, SinkProgress, SinkRule, SinkRules, SinkStep, SinkWindow,
+    SinkCommand, SinkCursor, SinkOmissions, SinkProgress, SinkRule, SinkRules, SinkStep,
+    SinkWindow, Sinks,
 };
 pub use batches::append::Append;
 pub use batches::skipped::Skip;
 pub use batches::streams::ANSWERS_KEPT;
+use bytes::Bytes;
 pub use chats::memberships::{Backfill, BackfillStep, TopicMemberships};
 pub use chats::push::{
     OpenRound, PushCursor, PushCursors, PushStep, QUEUED_WITHDRAWALS_MAX, QueuedWithdrawal,
@@ -66,6 +65,8 @@ pub use limits::memory_share::MemoryShare;
 pub use limits::reserve::light_amount_max;
 pub use limits::usage::{HeavyUser, SharedLimit};
 pub use limits::weights::MemoryWeights;
+use magpie_codec::PacketId;
+use magpie_failpoint::{Exempt, exempt};
 pub use messages::received::retry_digest;
 pub use messages::retained::{Retained, RetainedMessages};
 pub use messages::scheduled::{Schedule, Scheduled};
@@ -87,10 +88,7 @@ pub use share_groups::{
     ASSIGNMENT_BYTES, Assigned, ShareGroup, ShareGroups, ShareMember, ShareMemberId,
 };
 
-use magpie_codec::PacketId;
-
 use self::archive::history_quota::HistoryQuota;
-use self::archive::sinks::Sinks;
 use self::batches::skipped::Skipped;
 use self::batches::streams::Streams;
 use self::erasures::copy_topics::CopyTopics;
@@ -196,6 +194,12 @@ impl PartitionState {
         &self.history
     }
 
+    /// The sinks that are in force here.
+    #[must_use]
+    pub const fn sinks(&self) -> &Sinks {
+        &self.sinks
+    }
+
     /// The erasures that some replica has not completed.
     #[must_use]
     pub const fn pending_erasures(&self) -> &PendingErasures {
@@ -236,11 +240,6 @@ impl PartitionState {
         self.skipped.from()
     }
 
-    /// The node incarnations that have written to this partition and have not been ended. The leader compares them with the live members.
-    pub fn live_streams(&self) -> impl Iterator<Item = NodeIncarnation> + '_ {
-        self.streams.live()
-    }
-
     /// Each fence with its client, its epoch, and the node incarnation that can lower it.
     pub fn fences(&self) -> impl Iterator<Item = (ClientId, Epoch, NodeIncarnation)> + '_ {
         self.fences.all()
@@ -254,13 +253,22 @@ impl PartitionState {
     /// Whether any client is still attached through this node incarnation.
     #[must_use]
     pub fn holds_connections(&self, stream: NodeIncarnation) -> bool {
-        self.sessions.holders().any(|holder| holder == stream)
+        self.sessions
+            .cohorts
+            .streams()
+            .any(|holder| holder == stream)
     }
 
     /// This partition's id and the number of partitions, once [configured](PartitionCommand::Configure).
     #[must_use]
     pub const fn configured(&self) -> Option<(PartitionId, u16)> {
         self.outbox.configured()
+    }
+
+    /// The limits that a leader last committed.
+    #[must_use]
+    pub const fn limits(&self) -> PartitionLimits {
+        self.limits
     }
 
     /// The data format of this partition. It alone decides how `apply` treats a record and how rows are written. If the binary's version
@@ -332,7 +340,7 @@ impl StateMachine for PartitionState {
                 partition,
                 partitions,
             } => self.outbox.configure(partition, partitions, changed),
-            PartitionCommand::SetLimits(limits) => self.limit(limits),
+            PartitionCommand::SetLimits(limits) => self.limits.set(limits, changed),
             PartitionCommand::DropQueued { losses } => {
                 for loss in &losses {
                     self.sessions.lose(loss, changed);
@@ -355,8 +363,12 @@ impl StateMachine for PartitionState {
                 self.outbox
                     .report_lost(lost, self.limits.outbox_bytes_max, changed);
             }
-            PartitionCommand::FlagLoss { topics } => self.flag_loss(topics),
-            PartitionCommand::FlagReaders { targets, upto } => self.flag_readers(&targets, upto),
+            PartitionCommand::FlagLoss { topics } => {
+                self.outbox.flag_loss(topics, &self.share_groups, changed)
+            }
+            PartitionCommand::FlagReaders { targets, upto } => {
+                self.outbox.flag_readers(&targets, upto, changed)
+            }
             PartitionCommand::ForgetKept { positions } => self.kept.forget(&positions, changed),
             PartitionCommand::ReleaseErasures { upto } => {
                 self.erasures
@@ -552,7 +564,7 @@ impl StateMachine for PartitionState {
 impl PartitionState {
     /// Passes to the sessions what they must know of the other tables, before a command changes them.
     fn prepare_sessions(&mut self) {
-        self.sessions.outbox_space.update(
+        self.sessions.effects.outbox_space.update(
             self.outbox.bytes(),
             self.limits.outbox_bytes_max,
             self.version,

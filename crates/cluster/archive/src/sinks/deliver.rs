@@ -106,7 +106,8 @@ impl<'a> Delivery<'a> {
     ) -> Option<Self> {
         // The previous leader's last commit may not be applied yet.
         group.catch_up().await.ok()?;
-        let cursor = group.with_state(|state| Some(state.sink(outlet.sink.id)?.cursor.clone()))?;
+        let cursor =
+            group.with_state(|state| Some(state.sinks().get(outlet.sink.id)?.cursor.clone()))?;
         let delivery = Self {
             sinks,
             partition,
@@ -524,7 +525,7 @@ impl<'a> Delivery<'a> {
             SinkCommand::StepOver(step, omitted)
         };
         propose(group, &PartitionCommand::Sinks(Box::new(command))).await?;
-        group.with_state(|state| (state.sink(id)?.cursor == self.cursor).then_some(()))?;
+        group.with_state(|state| (state.sinks().get(id)?.cursor == self.cursor).then_some(()))?;
         self.count(&magpie_metrics::SINK_DELIVERED_TOTAL, self.delivered);
         (self.committed, self.committed_at) = (self.cursor.clone(), Instant::now());
         (self.delivered, self.has_passed_messages) = (0, false);

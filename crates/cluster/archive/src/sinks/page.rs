@@ -122,7 +122,7 @@ impl PageReader {
             ..
         } = self;
         let found = archive.group.with_state(|state| {
-            let progress = state.sink(outlet.sink.id)?;
+            let progress = state.sinks().get(outlet.sink.id)?;
             Some((progress.start, archive.store.series(progress.series_id())))
         });
         let (start, series) = found.ok_or(Error::Closed)?;

@@ -157,7 +157,7 @@ pub(crate) async fn serve(
     follow(&archive, index).await?;
     let (revision, sinks) = archive
         .group
-        .with_state(|state| (state.sinks_revision(), state.sinks().to_vec()));
+        .with_state(|state| (state.sinks().revision(), state.sinks().all().to_vec()));
     let measure_all = move || Ok(sinks.iter().map(|sink| report_on(&archive, sink)).collect());
     let sinks = blocking(measure_all).await.map_err(unavailable)?;
     Ok(proto::SinkStatusReply { revision, sinks })
@@ -167,7 +167,7 @@ pub(crate) async fn serve(
 pub(super) fn note<R>(archive: &Archive, id: u64, access: impl FnOnce(&mut SinkNotes) -> R) -> R {
     let ids: Vec<u64> = archive
         .group
-        .with_state(|state| state.sinks().iter().map(|it| it.id).collect());
+        .with_state(|state| state.sinks().all().iter().map(|it| it.id).collect());
     let mut notes = archive.sink_notes.lock();
     notes.retain(|id, _| ids.contains(id));
     access(notes.entry(id).or_default())
@@ -179,7 +179,7 @@ fn report_on(archive: &Archive, sink: &SinkProgress) -> proto::SinkReport {
     let buffered = series.buffered_bytes() as u64;
     let view = series.view();
     // The progress must be at least as new as the view, which lacks the messages that were delivered meanwhile.
-    let newer = (archive.group).with_state(|state| state.sink(sink.id).cloned());
+    let newer = (archive.group).with_state(|state| state.sinks().get(sink.id).cloned());
     let sink = newer.as_ref().unwrap_or(sink);
     // An unchanged backlog is not read again every second.
     let state = (
@@ -192,7 +192,7 @@ fn report_on(archive: &Archive, sink: &SinkProgress) -> proto::SinkReport {
     };
     let measured = backlog.is_complete.then_some((state, backlog));
     note(archive, sink.id, |notes| notes.measured = measured);
-    let omissions = archive.group.with_state(|it| it.sink_omissions(sink.id));
+    let omissions = archive.group.with_state(|it| it.sinks().omissions(sink.id));
     let (error_ms, error) = notes.last_error.unzip();
     proto::SinkReport {
         id: sink.id,

@@ -16,7 +16,7 @@ pub(crate) mod weights;
 
 use bytes::{BufMut, Bytes};
 
-use super::{MemoryShare, MemoryWeights, PartitionState, table};
+use super::{Changed, MemoryShare, MemoryWeights, table};
 use crate::DecodeError;
 use crate::wire::{Decoded, Wire, layout, put_some, read, read_if, read_u64};
 
@@ -96,27 +96,21 @@ impl Wire for PartitionLimits {
     }
 }
 
-impl PartitionState {
-    /// The limits that a leader last committed.
-    #[must_use]
-    pub const fn limits(&self) -> PartitionLimits {
-        self.limits
+impl PartitionLimits {
+    /// Replaces the limits. Data that already exceeds the new ones is kept.
+    pub(super) fn set(&mut self, limits: Self, changed: &mut Changed) {
+        *self = limits;
+        changed.insert(vec![table::LIMITS]);
     }
 
-    /// Sets the limits. Data that already exceeds them is kept.
-    pub(super) fn limit(&mut self, limits: PartitionLimits) {
-        self.limits = limits;
-        self.changed.insert(vec![table::LIMITS]);
-    }
-
-    pub(super) fn limits_value(&self) -> Option<Vec<u8>> {
+    pub(super) fn value(&self) -> Option<Vec<u8>> {
         let mut out = Vec::with_capacity(40);
-        self.limits.put(&mut out);
-        (self.limits != PartitionLimits::default()).then_some(out)
+        self.put(&mut out);
+        (*self != Self::default()).then_some(out)
     }
 
-    pub(super) fn load_limits(&mut self, mut value: Bytes) -> Result<(), DecodeError> {
-        self.limits = read(&mut value, "partition limits")?;
+    pub(super) fn load(&mut self, mut value: Bytes) -> Result<(), DecodeError> {
+        *self = read(&mut value, "partition limits")?;
         Ok(())
     }
 }

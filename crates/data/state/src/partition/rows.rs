@@ -68,7 +68,7 @@ impl PartitionState {
             .chain(events.keys())
             .chain(push_cursors.keys())
             .chain(self.configured().map(|_| vec![table::CONFIGURED]))
-            .chain(self.limits_value().map(|_| vec![table::LIMITS]))
+            .chain(self.limits.value().map(|_| vec![table::LIMITS]))
             .chain(self.version_value().map(|_| vec![table::VERSION]))
             .chain(fences.keys())
             .chain(predecessors.keys())
@@ -85,7 +85,7 @@ impl PartitionState {
             .chain(expiries.key())
             .chain(history.keys())
             .chain(history_quota.keys())
-            .chain(sessions.outbox_space.key())
+            .chain(sessions.effects.outbox_space.key())
             .chain(sinks.key())
             .chain(sinks.omissions_key())
             .chain(outbox.keys())
@@ -98,10 +98,10 @@ impl PartitionState {
             Table::KEPT => return self.kept.value(key),
             Table::STREAM => self.streams.value(key),
             Table::SESSION => self.sessions.value(key),
-            Table::COHORT => self.sessions.cohort_value(key),
-            Table::CLOCK => self.sessions.clock_value(),
+            Table::COHORT => self.sessions.cohorts.value(key),
+            Table::CLOCK => self.sessions.timers.value(),
             Table::CONFIGURED => self.outbox.configured_value(),
-            Table::LIMITS => self.limits_value(),
+            Table::LIMITS => self.limits.value(),
             Table::VERSION => self.version_value(),
             Table::RECEIVED | Table::RECEIVED_PLACES | Table::RECEIVED_DIGESTS => {
                 self.received.value(*table, key)
@@ -127,7 +127,7 @@ impl PartitionState {
             Table::SCHEDULED => self.scheduled.value(key),
             Table::EXPIRIES => self.expiries.value(),
             Table::OUTBOX => self.outbox.value(key),
-            Table::OUTBOX_USERS => self.sessions.outbox_space.value(),
+            Table::OUTBOX_USERS => self.sessions.effects.outbox_space.value(),
             Table::TOPIC_MEMBERSHIP
             | Table::MEMBERSHIP_PAGE
             | Table::UNCONFIRMED_USER
@@ -162,10 +162,10 @@ impl PartitionState {
             Table::KEPT => self.kept.load(key),
             Table::STREAM => self.streams.load(key, value),
             Table::SESSION => self.sessions.load(key, value),
-            Table::COHORT => self.sessions.load_cohort(key, value),
-            Table::CLOCK => self.sessions.load_clock(value),
+            Table::COHORT => self.sessions.cohorts.load(key, value),
+            Table::CLOCK => self.sessions.timers.load(value),
             Table::CONFIGURED => self.outbox.load_configured(value),
-            Table::LIMITS => self.load_limits(value),
+            Table::LIMITS => self.limits.load(value),
             Table::VERSION => self.load_version(value),
             Table::RECEIVED | Table::RECEIVED_PLACES | Table::RECEIVED_DIGESTS => {
                 self.received.load(table, key, value)
@@ -193,7 +193,7 @@ impl PartitionState {
             Table::SCHEDULED => self.scheduled.load(key, value),
             Table::EXPIRIES => self.expiries.load(value),
             Table::OUTBOX => self.outbox.load(key, value),
-            Table::OUTBOX_USERS => self.sessions.outbox_space.load(value),
+            Table::OUTBOX_USERS => self.sessions.effects.outbox_space.load(value),
             Table::TOPIC_MEMBERSHIP
             | Table::MEMBERSHIP_PAGE
             | Table::UNCONFIRMED_USER

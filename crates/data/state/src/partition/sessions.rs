@@ -15,6 +15,7 @@ mod cooldowns;
 pub(super) mod cursors;
 mod deliveries;
 mod earlier;
+mod effects;
 mod filter_summary;
 pub(super) mod interest;
 mod lifecycle;
@@ -38,31 +39,25 @@ mod timers;
 mod topic_memberships;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-
-use bytes::{BufMut, Bytes};
-use magpie_codec::{Text, TopicName};
-
-use self::session::Session;
-use self::stored::{SessionSummary, StoredSession};
-use super::events::{Event, EventKind};
-use super::outbox::space::OutboxSpace;
-use super::table as tables;
-use crate::wire::{client_of_key, read_u64};
-use crate::{
-    ClientId, Cursor, DecodeError, Epoch, NodeIncarnation, PartitionId, Position, Version,
-};
 
 pub use announced::QueuedMessage;
+use bytes::{BufMut, Bytes};
+pub(super) use effects::Effect;
 pub use filter_summary::{FilterShape, FilterSummary, HashedTopic};
 pub(super) use lifecycle::{AttachError, Ending, NewConnection};
 pub use losses::Loss;
-pub(super) use memory::{SessionMemory, settle_memory};
+use magpie_codec::TopicName;
 pub use needs::{InflightSearch, LowestNeed, Need, NeedsByFilter, NeedsRevision, Tally};
 pub use recipients::{NewestMessage, Recipient, Recipients};
 pub(super) use subscriptions::SubscribeError;
 pub use subscriptions::is_subscribed;
 pub use timers::TICK_MS_MAX;
+
+use self::session::Session;
+use self::stored::{SessionSummary, StoredSession};
+use super::table as tables;
+use crate::wire::client_of_key;
+use crate::{ClientId, DecodeError, Epoch, NodeIncarnation, Version};
 
 /// All sessions of a partition. Session numbers, and the indexes built on them, are local to this replica. No answer or row depends on
 /// them.
@@ -70,45 +65,24 @@ pub use timers::TICK_MS_MAX;
 pub struct Sessions {
     origin: needs::Origin,
     table: table::Table,
-    cohorts: cohorts::Cohorts,
-    timers: timers::Timers,
+    pub(super) cohorts: cohorts::Cohorts,
+    pub(super) timers: timers::Timers,
     pub(super) cooldowns: cooldowns::Cooldowns,
     interest: interest::Interest,
     /// The numbers of the sessions that have messages in flight.
     inflight: BTreeSet<u32>,
-    effects: Vec<Effect>,
+    pub(super) effects: effects::Effects,
     /// The partition's data format when the current command began.
     version: Version,
     /// The partition's weights of memory at that time.
     pub(super) weights: super::MemoryWeights,
-    /// Whether events are enabled.
-    emits_events: bool,
-    pub(super) outbox_space: OutboxSpace,
     /// The number of partitions, to each of which a release is sent.
     partitions: u16,
     /// The number of persistent sessions.
     stored: usize,
-    owners: owners::Owners,
+    pub(super) owners: owners::Owners,
     /// The number of entries dropped from rows at a limit. It is local to this replica.
     entries_cut: u64,
-}
-
-/// A consequence of a command outside the table of sessions.
-#[derive(Debug)]
-pub(super) enum Effect {
-    /// Publishes a Will Message, given as an encoded record.
-    Publish(Box<[u8]>),
-    /// Makes all partitions release the state of this session, and of the client's earlier ones.
-    Release { client: ClientId, session: Epoch },
-    /// A persistent session of this user has ended. If it was the last one, the user's partition receives a removal.
-    Disowned(Arc<str>),
-    /// Records a presence event, which is published later.
-    Presence { client: ClientId, event: Event },
-    /// Names the client in the next `waiting` event.
-    Waits {
-        client: ClientId,
-        user: Option<Text>,
-    },
 }
 
 /// The error for a record whose client has a newer connection.
@@ -159,12 +133,7 @@ impl Sessions {
     /// The epoch of the latest attachment of `client`, and the node incarnation that holds the connection.
     #[must_use]
     pub fn attachment(&self, client: &ClientId) -> Option<(Epoch, NodeIncarnation)> {
-        self.table.at(self.table.find(&client.0)?).attached()
-    }
-
-    /// The node incarnations that have an attachment or a cohort here.
-    pub(super) fn holders(&self) -> impl Iterator<Item = NodeIncarnation> + '_ {
-        self.cohorts.streams()
+        self.table.get(&client.0)?.attached()
     }
 
     /// The number of persistent sessions of each user.
@@ -172,52 +141,22 @@ impl Sessions {
         self.owners.persistent_counts(self.stored)
     }
 
-    /// The time on the partition's logical clock.
-    pub(super) const fn clock_ms(&self) -> u64 {
-        self.timers.now_ms()
-    }
-
     pub(super) fn has_timers(&self) -> bool {
         !self.timers.is_empty() || !self.cooldowns.is_empty()
-    }
-
-    /// Takes the effects of the current command, in the order in which they occurred.
-    pub(super) fn take_effects(&mut self) -> Vec<Effect> {
-        std::mem::take(&mut self.effects)
     }
 
     /// Sets the context for the next command.
     pub(super) const fn prepare(&mut self, partitions: u16, emits_events: bool, version: Version) {
         self.version = version;
         self.partitions = partitions;
-        self.emits_events = emits_events;
-    }
-
-    /// Whether the outbox has no space for the will or the end of this session.
-    fn is_full(&self, number: u32) -> bool {
-        self.outbox_space
-            .is_full_for(self.table.at(number).owner.as_deref())
-    }
-
-    fn record_event(&mut self, number: u32, kind: EventKind) {
-        if self.emits_events {
-            let session = self.table.at(number);
-            let (client, user) = (session.client_id(), session.owner());
-            let reports_loss = kind == EventKind::Connected && session.loss().is_some();
-            let event = Event {
-                user,
-                kind,
-                reports_loss,
-            };
-            self.effects.push(Effect::Presence { client, event });
-        }
+        self.effects.emits_events = emits_events;
     }
 
     /// The session of `client`. A non-persistent session consists only of its attachment.
     #[must_use]
     pub fn get(&self, client: &ClientId) -> Option<StoredSession> {
-        let session = self.table.at(self.table.find(&client.0)?);
-        let cursors = self.cursors(session);
+        let session = self.table.get(&client.0)?;
+        let cursors = self.cohorts.cursors_of(session);
         let mut inflight = session.inflight().to_vec();
         inflight.retain(|it| !cursors::is_over(&cursors, it));
         Some(StoredSession {
@@ -233,7 +172,7 @@ impl Sessions {
             replays: session.replays().cloned().unwrap_or_default(),
             is_restored: session.is_restored,
             owner: session.owner(),
-            last_seen_ms: self.last_seen_ms(session),
+            last_seen_ms: self.cohorts.last_seen_ms(session),
         })
     }
 
@@ -289,36 +228,6 @@ impl Sessions {
         self.table.changes()
     }
 
-    /// A session's cursors, merged with the floors of its cohort.
-    fn cursors(&self, session: &Session) -> Vec<Cursor> {
-        let mut cursors = session.cursors.to_vec();
-        if let Some(attachment) = &session.attachment
-            && attachment.is_joined
-        {
-            cursors::merge_floors(&mut cursors, self.cohorts.floors(attachment.holder));
-        }
-        cursors
-    }
-
-    fn floor(&self, session: &Session, partition: PartitionId) -> Position {
-        let own = cursors::floor(&session.cursors, partition);
-        match &session.attachment {
-            Some(attachment) if attachment.is_joined => {
-                own.max(self.cohorts.floor(attachment.holder, partition))
-            }
-            _ => own,
-        }
-    }
-
-    /// The number of the client's session, if the connection with `epoch` is attached to it.
-    fn attached_session(&self, client: &ClientId, epoch: Epoch) -> Result<u32, Superseded> {
-        let number = self.table.find(&client.0).ok_or(Superseded)?;
-        match self.table.at(number).attached() {
-            Some((attached, _)) if attached == epoch => Ok(number),
-            _ => Err(Superseded),
-        }
-    }
-
     /// Adds a loaded session to the derived indexes and counters.
     fn index(&mut self, number: u32) {
         let session = self.table.at(number);
@@ -353,14 +262,6 @@ impl Sessions {
         Some(row::encode(self.table.at(number)))
     }
 
-    pub(super) fn cohort_value(&self, key: &[u8]) -> Option<Vec<u8>> {
-        self.cohorts.value(key)
-    }
-
-    pub(super) fn clock_value(&self) -> Option<Vec<u8>> {
-        Some(self.timers.now_ms().to_le_bytes().to_vec())
-    }
-
     pub(super) fn load(&mut self, key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
         let client = client_of_key(key)?;
         let mut session = row::decode(&client, &mut value)?;
@@ -369,16 +270,7 @@ impl Sessions {
         }
         let number = self.table.insert(session);
         self.index(number);
-        settle_memory(self);
-        Ok(())
-    }
-
-    pub(super) fn load_cohort(&mut self, key: Bytes, value: Bytes) -> Result<(), DecodeError> {
-        self.cohorts.load(key, value)
-    }
-
-    pub(super) fn load_clock(&mut self, mut value: Bytes) -> Result<(), DecodeError> {
-        self.timers.set_now_ms(read_u64(&mut value, "clock")?);
+        self.settle_memory();
         Ok(())
     }
 }
@@ -407,7 +299,7 @@ impl SessionSummary {
             session_expiry_s: session.expiry_s,
             subscriptions: session.subscriptions.len(),
             owner: session.owner(),
-            last_seen_ms: sessions.last_seen_ms(session),
+            last_seen_ms: sessions.cohorts.last_seen_ms(session),
         }
     }
 }

@@ -28,9 +28,30 @@ impl HasFormat for Publish {
 impl PublishHead<'_> {
     /// The oldest data format that has a publish record with this head and `message`.
     pub(super) fn version(&self, message: &Message) -> Version {
-        let Self { client: _, epoch: _, qos: _, retain: _, reach, published_ms: _, dedup: _, key, owner, original, condition, is_exempt, extensions } = self;
-        let Message { topic: _, payload: _, properties: _, stamp: _, sender } = message;
-        Version::IDEMPOTENCY_KEYS.when(key.is_some())
+        let Self {
+            client: _,
+            epoch: _,
+            qos: _,
+            retain: _,
+            reach,
+            published_ms: _,
+            dedup: _,
+            key,
+            owner,
+            original,
+            condition,
+            is_exempt,
+            extensions,
+        } = self;
+        let Message {
+            topic: _,
+            payload: _,
+            properties: _,
+            stamp: _,
+            sender,
+        } = message;
+        Version::IDEMPOTENCY_KEYS
+            .when(key.is_some())
             .max(Version::RETAINED_OWNERS.when(owner.is_some()))
             .max(Version::SENDERS.when(sender.is_some()))
             .max(Version::HISTORY_EXEMPTIONS.when(*is_exempt))

@@ -42,7 +42,9 @@ impl ControlCommand {
     #[must_use]
     pub fn requirement(&self) -> Option<Requirement> {
         let feature = match self {
-            Self::History(HistoryChange::Set { has_chats: true, .. }) => Requirement::CHAT_RULES.feature,
+            Self::History(HistoryChange::Set {
+                has_chats: true, ..
+            }) => Requirement::CHAT_RULES.feature,
             Self::BeginBackup { .. } => "recording the id of a backup",
             Self::Access(Change::ReplaceRule { .. }) => "a guarded replacement of a rule",
             _ => "this change",

@@ -51,6 +51,6 @@ impl PartitionState {
     /// Whether there is a history rule or a sink.
     #[must_use]
     pub fn has_series(&self) -> bool {
-        self.history.has_rules() || !self.sinks().is_empty()
+        self.history.has_rules() || !self.sinks.all().is_empty()
     }
 }

@@ -16,9 +16,7 @@ use magpie_codec::{Message, QoS, TopicFilter, TopicName};
 
 use super::qos0::Qos0Periods;
 use crate::partition::batches::skipped::Skipped;
-use crate::partition::{
-    Append, Changed, PartitionState, Periods, Queueable, SeriesSpec, archivable, table,
-};
+use crate::partition::{Append, Changed, Periods, Queueable, SeriesSpec, archivable, table};
 use crate::{Position, Version};
 
 /// The most gaps of one backlog. A replica archives a gap within moments, so forgetting an old one changes nothing.
@@ -134,8 +132,9 @@ pub struct SinkStep {
     pub dead_letter: Option<Arc<Message>>,
 }
 
+/// The sinks of one partition, with their progress.
 #[derive(Debug, Default)]
-pub(crate) struct Sinks {
+pub struct Sinks {
     revision: u64,
     sinks: Vec<SinkProgress>,
     qos0: Qos0Periods,
@@ -143,34 +142,32 @@ pub(crate) struct Sinks {
     omissions: Vec<(u64, SinkOmissions)>,
 }
 
-impl PartitionState {
+impl Sinks {
     /// The sinks that are in force here.
     #[must_use]
-    pub fn sinks(&self) -> &[SinkProgress] {
-        &self.sinks.sinks
+    pub fn all(&self) -> &[SinkProgress] {
+        &self.sinks
     }
 
     /// Looks up a sink by its id.
     #[must_use]
-    pub fn sink(&self, id: u64) -> Option<&SinkProgress> {
-        self.sinks().iter().find(|sink| sink.id == id)
+    pub fn get(&self, id: u64) -> Option<&SinkProgress> {
+        self.sinks.iter().find(|sink| sink.id == id)
     }
 
     /// The messages that a sink has not sent.
     #[must_use]
-    pub fn sink_omissions(&self, id: u64) -> SinkOmissions {
-        let known = self.sinks.omissions.iter().find(|it| it.0 == id);
+    pub fn omissions(&self, id: u64) -> SinkOmissions {
+        let known = self.omissions.iter().find(|it| it.0 == id);
         known.map(|it| it.1).unwrap_or_default()
     }
 
     /// The [revision](SinkRules::revision) of the sinks that are in force here.
     #[must_use]
-    pub const fn sinks_revision(&self) -> u64 {
-        self.sinks.revision
+    pub const fn revision(&self) -> u64 {
+        self.revision
     }
-}
 
-impl Sinks {
     /// Returns the dead letter to publish.
     pub(crate) fn apply(
         &mut self,

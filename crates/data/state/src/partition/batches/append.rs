@@ -236,14 +236,7 @@ impl PartitionState {
                 self.received.release(&client, session, packet_id, changed);
             }
             Record::Erase { erasure, at_ms } => {
-                let new = PendingErasure::new(erasure, at_ms, None);
-                if !self.erasures.has_capacity_for(&new, self.version) {
-                    return outcome.refused.push(ordinal);
-                }
-                if let Erasure::Sender(user) = &new.erasure {
-                    self.erase_heavy_users(|it| it == user.as_str().as_bytes());
-                }
-                self.message_handler().add_erasure(position, new);
+                self.apply_erasure(position, PendingErasure::new(erasure, at_ms, None), outcome);
             }
             Record::EraseRetained { topic, owner } => {
                 if !self.retained.erase(topic.as_str(), &owner, changed) {
@@ -296,5 +289,15 @@ impl PartitionState {
                 share_groups::apply(self, position, stream, record, headroom, outcome);
             }
         }
+    }
+
+    fn apply_erasure(&mut self, position: Position, new: PendingErasure, outcome: &mut Outcome) {
+        if !self.erasures.has_capacity_for(&new, self.version) {
+            return outcome.refused.push(position.ordinal());
+        }
+        if let Erasure::Sender(user) = &new.erasure {
+            self.erase_heavy_users(|it| it == user.as_str().as_bytes());
+        }
+        self.message_handler().add_erasure(position, new);
     }
 }

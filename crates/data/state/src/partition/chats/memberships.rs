@@ -34,7 +34,6 @@ use crate::partition::command::answer::{self, Outcome};
 use crate::partition::limits::memory::{Headroom, Weight};
 use crate::partition::limits::weights::Extras;
 use crate::partition::restore::split::Children;
-use crate::partition::sessions::SessionMemory;
 use crate::partition::{Changed, Outbox, PartitionLimits, PartitionState, Sessions, table};
 use crate::{
     Marker, MembershipChange, MembershipLimits, MembershipOptions, MembershipRequest,
@@ -111,7 +110,6 @@ impl MembershipHandler<'_> {
         outcome: &mut Outcome,
     ) {
         let ordinal = position.ordinal();
-        let memory_full = (ordinal, answer::Rejection::MemoryFull);
         match record {
             TopicMembershipRecord::Change {
                 change,
@@ -203,15 +201,18 @@ impl MembershipHandler<'_> {
                 covered,
                 since,
             } => match self.sessions.synchronizable(&client, epoch, revision) {
-                Ok(Some(number))
-                    if !headroom
-                        .admits(SessionMemory(self.sessions).growth(number, &memberships)) =>
-                {
-                    outcome.rejected.push(memory_full);
-                }
                 Ok(Some(number)) => {
-                    self.sessions
-                        .synchronize(number, &memberships, &covered, &since, self.changed);
+                    if headroom.admits(self.sessions.membership_growth(number, &memberships)) {
+                        self.sessions.synchronize(
+                            number,
+                            &memberships,
+                            &covered,
+                            &since,
+                            self.changed,
+                        );
+                    } else {
+                        report(Err(Rejection::MemoryFull), ordinal, outcome);
+                    }
                 }
                 Ok(None) => outcome.conflicting.push(ordinal),
                 Err(_) => outcome.refused.push(ordinal),

@@ -12,7 +12,7 @@ impl PartitionState {
     #[must_use]
     pub fn holders(&self) -> HashSet<NodeIncarnation> {
         // An open row of `connections` belongs to an attachment or to a predecessor.
-        let writers = self.streams.live().chain(self.sessions.holders());
+        let writers = self.streams.live().chain(self.sessions.cohorts.streams());
         writers
             .chain(self.fences().map(|(_, _, against)| against))
             .chain(self.predecessors().map(|(_, it)| it.holder))

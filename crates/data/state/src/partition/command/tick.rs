@@ -47,11 +47,11 @@ impl PartitionState {
             version: _,
             digest: _,
         } = self;
-        let day = sessions.clock_ms() / DAY_MS;
+        let day = sessions.timers.now_ms() / DAY_MS;
         sessions.tick(elapsed_ms, changed);
         keys.tick(elapsed_ms.min(TICK_MS_MAX), changed);
-        clearings.tick(sessions.clock_ms(), changed);
-        if sessions.clock_ms() / DAY_MS > day {
+        clearings.tick(sessions.timers.now_ms(), changed);
+        if sessions.timers.now_ms() / DAY_MS > day {
             history_quota.reset(|_| true, changed);
         }
     }

@@ -42,7 +42,8 @@ formats! {
 
 impl HasFormat for HistoryRule {
     fn format(&self) -> Version {
-        Version::EDITS.when(self.edit_within_s > 0)
+        Version::EDITS
+            .when(self.edit_within_s > 0)
             .max(Version::ERASURE_NOTICES.when(self.announces_erasures))
             .max(Version::HISTORY_QUOTA.when(self.user_bytes_per_day > 0))
             .max(Version::STORED_QOS0.when(self.stores_qos0))

@@ -8,7 +8,6 @@ use super::holdings::Holdings;
 use super::reserve::light_amount_max;
 use super::weights::MemoryWeights;
 use crate::partition::messages::retained::SLIGHT_GROWTH_BYTES;
-use crate::partition::sessions::{SessionMemory, settle_memory};
 use crate::partition::{PartitionState, ShareMemberId};
 use crate::{Condition, NodeIncarnation, Record, ScheduleRecord, TopicMembershipRecord, Version};
 
@@ -148,7 +147,7 @@ impl PartitionState {
             digest: _,
             changed: _,
         } = self;
-        let sessions = SessionMemory(sessions).total(weights) + share_groups.memory(weights);
+        let sessions = sessions.memory(weights) + share_groups.memory(weights);
         let retained = retained.memory() + weights.of(retained.holdings().extras());
         let scheduled = scheduled.memory() + weights.of(scheduled.extras());
         let memberships = topic_memberships.memory() + weights.of(topic_memberships.extras());
@@ -169,7 +168,7 @@ impl PartitionState {
         let Some(share) = self.limits.memory else {
             return Headroom::UNLIMITED;
         };
-        settle_memory(&mut self.sessions);
+        self.sessions.settle_memory();
         let Some(payer) = self.payer_of(stream, record) else {
             return Headroom::UNLIMITED;
         };
@@ -218,7 +217,7 @@ impl PartitionState {
             },
             _ => return 0,
         };
-        SessionMemory(&self.sessions).credit_of(client)
+        self.sessions.credit_of(client)
     }
 
     /// Returns `None` for a record that the ceiling never refuses.
@@ -243,7 +242,7 @@ impl PartitionState {
             },
             Record::Attach { owner, .. } => owner.as_deref(),
             Record::Subscribe { client, .. } | Record::SubscribeOffline { client, .. } => {
-                SessionMemory(&self.sessions).owner_of(client)
+                self.sessions.owner_of(client)
             }
             Record::TopicMembership(record) => match &**record {
                 TopicMembershipRecord::Change { change, .. } => Some(change.user.as_str()),
@@ -251,9 +250,7 @@ impl PartitionState {
                     Some(request.change.user.as_str())
                 }
                 TopicMembershipRecord::Private { user, .. } => Some(user.as_str()),
-                TopicMembershipRecord::Synchronize { client, .. } => {
-                    SessionMemory(&self.sessions).owner_of(client)
-                }
+                TopicMembershipRecord::Synchronize { client, .. } => self.sessions.owner_of(client),
                 _ => return None,
             },
             Record::JoinShare { member, .. } => {
@@ -272,7 +269,7 @@ impl PartitionState {
         };
         let weights = &self.limits.weights;
         let name = user.as_bytes();
-        let sessions = SessionMemory(&self.sessions).weight(user);
+        let sessions = self.sessions.owners.weight(user);
         let memberships = self.topic_memberships.weight(user);
         let tables = [
             sessions.map(|it| weights.sessions(it)),

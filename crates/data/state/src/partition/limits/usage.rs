@@ -92,7 +92,9 @@ impl PartitionState {
             SharedLimit::RetainedBytes => top(self.retained.holdings().sizes(), count),
             SharedLimit::Scheduled => top(self.scheduled.holdings().counts(), count),
             SharedLimit::ScheduledBytes => top(self.scheduled.holdings().sizes(), count),
-            SharedLimit::OutboxBytes => top(self.sessions.outbox_space.users().iter(), count),
+            SharedLimit::OutboxBytes => {
+                top(self.sessions.effects.outbox_space.users().iter(), count)
+            }
         }
     }
 
@@ -101,7 +103,10 @@ impl PartitionState {
         let changed = &mut self.changed;
         self.history_quota.erase_users(&is_erased, changed);
         self.keys.erase_users(&is_erased, changed);
-        self.sessions.outbox_space.erase_users(&is_erased, changed);
+        self.sessions
+            .effects
+            .outbox_space
+            .erase_users(&is_erased, changed);
     }
 }
 

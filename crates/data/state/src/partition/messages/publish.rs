@@ -77,7 +77,7 @@ impl PartitionState {
             keys: &mut self.keys,
             retained: &mut self.retained,
             clearings: &mut self.clearings,
-            clock_ms: self.sessions.clock_ms(),
+            clock_ms: self.sessions.timers.now_ms(),
             scheduled: &mut self.scheduled,
             expiries: &mut self.expiries,
             erasures: &mut self.erasures,

@@ -2,12 +2,12 @@
 
 use crate::Record;
 use crate::partition::PartitionState;
-use crate::partition::sessions::{Effect, settle_memory};
+use crate::partition::sessions::Effect;
 
 impl PartitionState {
     /// Moves the effects of the entry `index` into the outbox and the pending events, and seals the outbox's batches.
     pub(crate) fn send_effects(&mut self, index: u64) {
-        for effect in self.sessions.take_effects() {
+        for effect in self.sessions.effects.take() {
             match effect {
                 Effect::Publish(record) => self.outbox.send_encoded(&record, &mut self.changed),
                 Effect::Release { client, session } => {
@@ -30,6 +30,6 @@ impl PartitionState {
             }
         }
         self.outbox.seal(&mut self.changed);
-        settle_memory(&mut self.sessions);
+        self.sessions.settle_memory();
     }
 }

@@ -7,7 +7,7 @@ use super::super::Changed;
 use super::cooldowns::COOLDOWN_S;
 use super::lifecycle::DUE_PER_TICK_MAX;
 use super::session::{Attachment, Session};
-use super::{Effect, Sessions, cursors, key};
+use super::{Sessions, cursors, key};
 use crate::{PartitionId, Position, Stage, Version};
 
 /// A committed message that may be queued for sessions.
@@ -42,7 +42,7 @@ impl Sessions {
                 let subscription = session.subscription(filter);
                 let since = subscription.and_then(|it| it.since(partition));
                 let waits = since.is_some_and(|since| position > since)
-                    && position > self.floor(session, partition)
+                    && position > self.cohorts.floor_of(session, partition)
                     && !cursors::is_done(&session.cursors, partition, position);
                 if waits {
                     found.push(number);
@@ -69,12 +69,11 @@ impl Sessions {
         may_have_nothing: bool,
         changed: &mut Changed,
     ) {
-        let emits_events = self.emits_events;
         let session = self.table.at_mut(number);
         let mut inflight = session.inflight().iter();
         let waits = inflight.any(|it| it.stage == Stage::Published && it.share.is_none());
         let waits = waits || may_have_nothing && session.is_announced;
-        session.is_announced = emits_events && waits && session.expiry_s > 0;
+        session.is_announced = self.effects.emits_events && waits && session.expiry_s > 0;
         if session.is_announced {
             self.name(number, changed);
         }
@@ -128,7 +127,6 @@ impl Sessions {
             let ends_at = self.timers.after_s(COOLDOWN_S);
             self.cooldowns.start(&session.client, ends_at, changed);
         }
-        let (client, user) = (session.client_id(), session.owner());
-        self.effects.push(Effect::Waits { client, user });
+        self.effects.record_waiting(session);
     }
 }

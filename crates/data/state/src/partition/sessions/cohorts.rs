@@ -5,11 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{BufMut, Bytes};
 
 use super::super::{Changed, table};
+use super::cursors;
+use super::session::Session;
 use crate::wire::{Wire, put_list, read, read_u64};
-use crate::{DecodeError, Epoch, NodeIncarnation, PartitionId, Position};
+use crate::{Cursor, DecodeError, Epoch, NodeIncarnation, PartitionId, Position};
 
 #[derive(Debug, Default)]
-pub(super) struct Cohorts {
+pub(in super::super) struct Cohorts {
     by_stream: BTreeMap<NodeIncarnation, Cohort>,
 }
 
@@ -27,7 +29,37 @@ struct Cohort {
 }
 
 impl Cohorts {
-    pub(super) fn floors(&self, stream: NodeIncarnation) -> &[(PartitionId, Position)] {
+    /// A session's cursors, merged with the floors of its cohort.
+    pub(super) fn cursors_of(&self, session: &Session) -> Vec<Cursor> {
+        let mut cursors = session.cursors.to_vec();
+        if let Some(attachment) = &session.attachment
+            && attachment.is_joined
+        {
+            cursors::merge_floors(&mut cursors, self.floors(attachment.holder));
+        }
+        cursors
+    }
+
+    /// The higher of a session's own floor and that of its cohort.
+    pub(super) fn floor_of(&self, session: &Session, partition: PartitionId) -> Position {
+        let own = cursors::floor(&session.cursors, partition);
+        match &session.attachment {
+            Some(attachment) if attachment.is_joined => {
+                own.max(self.floor(attachment.holder, partition))
+            }
+            _ => own,
+        }
+    }
+
+    /// When a session's client was last known to be connected, in Unix milliseconds.
+    pub(super) fn last_seen_ms(&self, session: &Session) -> Option<u64> {
+        let alive_ms = session
+            .attached()
+            .map_or(0, |(_, holder)| self.alive_ms(holder));
+        Some(session.last_seen_ms.max(alive_ms)).filter(|ms| *ms > 0)
+    }
+
+    fn floors(&self, stream: NodeIncarnation) -> &[(PartitionId, Position)] {
         self.by_stream
             .get(&stream)
             .map_or(&[], |cohort| &cohort.floors)
@@ -60,14 +92,14 @@ impl Cohorts {
         }
     }
 
-    pub(super) fn alive_ms(&self, stream: NodeIncarnation) -> u64 {
+    fn alive_ms(&self, stream: NodeIncarnation) -> u64 {
         self.by_stream
             .get(&stream)
             .map_or(0, |cohort| cohort.alive_ms)
     }
 
     /// Has no effect before the first floors, because the cohort has no row until then.
-    pub(super) fn set_alive_ms(
+    pub(in super::super) fn set_alive_ms(
         &mut self,
         stream: NodeIncarnation,
         at_ms: u64,
@@ -98,7 +130,7 @@ impl Cohorts {
     }
 
     /// The node incarnations that have an attachment or floors.
-    pub(super) fn streams(&self) -> impl Iterator<Item = NodeIncarnation> + '_ {
+    pub(in super::super) fn streams(&self) -> impl Iterator<Item = NodeIncarnation> + '_ {
         self.by_stream.keys().copied()
     }
 
@@ -130,7 +162,7 @@ impl Cohorts {
         with_row.map(|(stream, _)| key(*stream))
     }
 
-    pub(super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
+    pub(in super::super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
         let stream = read(&mut Bytes::copy_from_slice(key), "cohort").ok()?;
         let floors = self.floors(stream);
         let mut out = Vec::new();
@@ -141,7 +173,11 @@ impl Cohorts {
         (!floors.is_empty()).then_some(out)
     }
 
-    pub(super) fn load(&mut self, mut key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
+    pub(in super::super) fn load(
+        &mut self,
+        mut key: Bytes,
+        mut value: Bytes,
+    ) -> Result<(), DecodeError> {
         let stream = read(&mut key, "cohort")?;
         let cohort = self.by_stream.entry(stream).or_default();
         cohort.floors = read(&mut value, "floors")?;

@@ -20,7 +20,7 @@ impl Sessions {
         bindings: &[Binding],
         changed: &mut Changed,
     ) -> Result<(), Superseded> {
-        let number = self.attached_session(client, epoch)?;
+        let number = self.table.find_attached(client, epoch)?;
         if !self.table.at(number).is_persistent || bindings.is_empty() {
             return Ok(());
         }
@@ -40,7 +40,7 @@ impl Sessions {
 
     /// Records deliveries that were sent, or are about to be sent, with these Packet Identifiers.
     pub(super) fn enter_inflight(&mut self, number: u32, new: &[Inflight]) {
-        let cursors = self.cursors(self.table.at(number));
+        let cursors = self.cohorts.cursors_of(self.table.at(number));
         let reused: HashSet<PacketId> = new.iter().map(|it| it.packet_id).collect();
         let bound: HashSet<Delivery> = new.iter().map(Inflight::delivery).collect();
         // The list has all deliveries since the last progress report. Most are older than the new ones, and need no lookup.
@@ -100,7 +100,7 @@ impl Sessions {
         packet_ids: &[PacketId],
         changed: &mut Changed,
     ) -> Result<(), Superseded> {
-        let number = self.attached_session(client, epoch)?;
+        let number = self.table.find_attached(client, epoch)?;
         let session = self.table.at_mut(number);
         let Some(rare) = &mut session.rare else {
             return Ok(());
@@ -126,7 +126,7 @@ impl Sessions {
         deliveries: &[(PartitionId, JoinId, Position)],
         changed: &mut Changed,
     ) {
-        let Ok(number) = self.attached_session(client, epoch) else {
+        let Ok(number) = self.table.find_attached(client, epoch) else {
             return;
         };
         changed.insert(key(&client.0));

@@ -1,14 +1,14 @@
 //! The creation, takeover and expiry of sessions, and the publication of their Will Messages.
 
-use bytes::BytesMut;
-use magpie_codec::{Message, Text};
 use std::sync::Arc;
 
-use super::super::Changed;
-use super::super::PartitionLimits;
+use bytes::BytesMut;
+use magpie_codec::{Message, Text};
+
 use super::super::command::answer;
+use super::super::{Changed, PartitionLimits};
 use super::session::{Attachment, DelayedWill, Expiry, NEVER, Session, Will};
-use super::{Effect, Sessions, cursors, key, tables};
+use super::{Sessions, cursors, key, tables};
 use crate::partition::events::EventKind;
 use crate::partition::limits::memory::Headroom;
 use crate::{
@@ -45,6 +45,15 @@ pub(in super::super) struct AttachOutcome {
     pub(in super::super) owned: u32,
 }
 
+/// The terms of an attach that has passed all checks.
+struct Admission {
+    /// The number of the session that continues, if any.
+    resumed: Option<u32>,
+    will: Option<Will>,
+    /// See [`Attachment::credit_bytes`].
+    credit_bytes: u64,
+}
+
 /// The fields of an attach record.
 pub(in super::super) struct NewConnection<'a> {
     pub(in super::super) client: &'a ClientId,
@@ -74,51 +83,15 @@ impl Sessions {
         changed: &mut Changed,
     ) -> Result<AttachOutcome, AttachError> {
         let known = self.table.find(&new.client.0);
-        let owner = known.and_then(|number| self.table.at(number).owner.as_deref());
-        let is_foreign = owner != new.owner;
-        if is_foreign && owner.is_some() && !new.replaces_foreign {
-            // Even with Clean Start, a user must not end another user's session.
-            return Err(AttachError::Foreign);
-        }
+        let Admission {
+            resumed,
+            will,
+            credit_bytes,
+        } = self.admit(new, known, limits, headroom)?;
         let superseded = known
             .and_then(|number| self.table.at(number).attached())
             .map(|(epoch, holder)| answer::Superseded { epoch, holder });
-        // The rightful owner inherits nothing: neither subscriptions nor queued messages.
-        let starts_clean = new.clean_start || (is_foreign && new.replaces_foreign);
-        // [MQTT-3.1.2-5], [MQTT-3.1.2-4 v3.1.1]: resume a stored session. One with an expiry of 0 ends with the superseded connection.
-        let resumed = known.filter(|number| !starts_clean && self.table.at(*number).expiry_s > 0);
-        let needs_slot = resumed.is_none() && new.session_expiry_s > 0;
-        let frees_slot = known.is_some_and(|number| self.table.at(number).is_persistent);
-        let usage = || {
-            self.owners
-                .usage(new.owner.unwrap_or_default(), self.stored)
-        };
-        if needs_slot && !frees_slot && !usage().admits(1, limits.sessions_max, self.version) {
-            // Nothing has changed, so an older connection of the client stays attached.
-            return Err(AttachError::Full);
-        }
-        if known.is_some_and(|number| {
-            self.is_full(number) && self.needs_outbox(number, resumed.is_some())
-        }) {
-            return Err(AttachError::Full);
-        }
-        let will = new.will.map(|will| encode_will(new, will, self.version));
-        let will_bytes = will.as_ref().map_or(0, |it| it.record.len());
-        let mut more = 0;
-        if needs_slot && !frees_slot {
-            more += Session::memory_of_new(&new.client.0, new.owner.unwrap_or_default());
-        }
-        if will_bytes > SMALL_WILL_BYTES {
-            let held = known.map_or(0, |number| self.table.at(number).will_bytes());
-            more += will_bytes.saturating_sub(held) as u64;
-        }
-        if !headroom.admits(more) {
-            return Err(AttachError::MemoryFull);
-        }
-        let replaced = known.filter(|_| needs_slot && frees_slot && limits.memory.is_some());
-        let credit_bytes = replaced.map_or(0, |number| {
-            self.table.at(number).credit_for_successor(&limits.weights)
-        });
+        let was_persistent = known.is_some_and(|number| self.table.at(number).is_persistent);
         changed.insert(key(&new.client.0));
         let previous = resumed.map(|number| self.table.at(number));
         let previous = Expiry {
@@ -172,12 +145,70 @@ impl Sessions {
         }));
         self.cohorts
             .attach(new.holder, (session.incarnation, number));
-        self.record_event(number, EventKind::Connected);
+        self.effects.record_event(session, EventKind::Connected);
         Ok(AttachOutcome {
             session_present: resumed.is_some(),
             superseded,
-            was_persistent: frees_slot,
+            was_persistent,
             owned,
+        })
+    }
+
+    /// Checks an attach against the owner of the `known` session and against the limits.
+    fn admit(
+        &self,
+        new: &NewConnection<'_>,
+        known: Option<u32>,
+        limits: &PartitionLimits,
+        headroom: Headroom,
+    ) -> Result<Admission, AttachError> {
+        let owner = known.and_then(|number| self.table.at(number).owner.as_deref());
+        let is_foreign = owner != new.owner;
+        if is_foreign && owner.is_some() && !new.replaces_foreign {
+            // Even with Clean Start, a user must not end another user's session.
+            return Err(AttachError::Foreign);
+        }
+        // The rightful owner inherits nothing: neither subscriptions nor queued messages.
+        let starts_clean = new.clean_start || (is_foreign && new.replaces_foreign);
+        // [MQTT-3.1.2-5], [MQTT-3.1.2-4 v3.1.1]: resume a stored session. One with an expiry of 0 ends with the superseded connection.
+        let resumed = known.filter(|number| !starts_clean && self.table.at(*number).expiry_s > 0);
+        let needs_slot = resumed.is_none() && new.session_expiry_s > 0;
+        let frees_slot = known.is_some_and(|number| self.table.at(number).is_persistent);
+        let usage = || {
+            self.owners
+                .usage(new.owner.unwrap_or_default(), self.stored)
+        };
+        if needs_slot && !frees_slot && !usage().admits(1, limits.sessions_max, self.version) {
+            // Nothing has changed, so an older connection of the client stays attached.
+            return Err(AttachError::Full);
+        }
+        if let Some(session) = known.map(|number| self.table.at(number))
+            && self.effects.is_full_for(session)
+            && session.needs_outbox(resumed.is_some(), self.timers.now_ms())
+        {
+            return Err(AttachError::Full);
+        }
+        let will = new.will.map(|will| encode_will(new, will, self.version));
+        let will_bytes = will.as_ref().map_or(0, |it| it.record.len());
+        let mut more = 0;
+        if needs_slot && !frees_slot {
+            more += Session::memory_of_new(&new.client.0, new.owner.unwrap_or_default());
+        }
+        if will_bytes > SMALL_WILL_BYTES {
+            let held = known.map_or(0, |number| self.table.at(number).will_bytes());
+            more += will_bytes.saturating_sub(held) as u64;
+        }
+        if !headroom.admits(more) {
+            return Err(AttachError::MemoryFull);
+        }
+        let replaced = known.filter(|_| needs_slot && frees_slot && limits.memory.is_some());
+        let credit_bytes = replaced.map_or(0, |number| {
+            self.table.at(number).credit_for_successor(&limits.weights)
+        });
+        Ok(Admission {
+            resumed,
+            will,
+            credit_bytes,
         })
     }
 
@@ -190,23 +221,12 @@ impl Sessions {
         expiry_s: u32,
         changed: &mut Changed,
     ) {
-        if let Ok(number) = self.attached_session(client, epoch) {
+        if let Ok(number) = self.table.find_attached(client, epoch) {
             let session = self.table.at_mut(number);
             session.expiry_s = session.expiry_s.min(expiry_s);
             session.is_restored = false;
             changed.insert(key(&client.0));
         }
-    }
-
-    /// Whether an attach to this session would put a will or the session's end into the outbox at once.
-    fn needs_outbox(&self, number: u32, is_resumed: bool) -> bool {
-        let session = self.table.at(number);
-        let will = session.attachment.as_ref().and_then(|it| it.will.as_ref());
-        let delayed = session.rare.as_ref().and_then(|rare| rare.will.as_ref());
-        let is_due = will.is_some_and(|will| will.delay_s == 0)
-            || delayed.is_some_and(|will| will.due <= self.timers.now_ms());
-        let has_will = will.is_some() || delayed.is_some();
-        is_due || (!is_resumed && (session.is_persistent || has_will))
     }
 
     /// Prepares a session for a new connection. Returns the delayed Will Message that this cancels, if any.
@@ -219,32 +239,19 @@ impl Sessions {
         session.ends_at = NEVER;
         match left {
             Some(will) if will.delay_s == 0 => {
-                self.publish_will(number, will.record, changed);
+                self.effects.publish_will(session, will.record, changed);
                 None
             }
             // [MQTT-3.1.3-9]: a Will Message whose delay has not passed is not sent when the session is resumed.
-            Some(will) => Some(self.delay(will)),
+            Some(will) => Some(self.timers.delay(will)),
             None => match delayed {
                 // It was already due, and only deferred because the outbox was full.
                 Some(will) if will.due <= self.timers.now_ms() => {
-                    self.publish_will(number, will.record, changed);
+                    self.effects.publish_will(session, will.record, changed);
                     None
                 }
                 delayed => delayed,
             },
-        }
-    }
-
-    fn publish_will(&mut self, number: u32, record: Box<[u8]>, changed: &mut Changed) {
-        let owner = self.table.at(number).owner.as_deref();
-        self.outbox_space.add(owner, record.len(), changed);
-        self.effects.push(Effect::Publish(record));
-    }
-
-    fn delay(&self, will: Will) -> DelayedWill {
-        DelayedWill {
-            due: self.timers.after_s(will.delay_s),
-            record: will.record,
         }
     }
 
@@ -257,7 +264,7 @@ impl Sessions {
         last: Option<&SessionProgress>,
         changed: &mut Changed,
     ) {
-        let Ok(number) = self.attached_session(client, epoch) else {
+        let Ok(number) = self.table.find_attached(client, epoch) else {
             return;
         };
         changed.insert(key(&client.0));
@@ -317,8 +324,10 @@ impl Sessions {
         let is_last = held.len() <= max;
         held.truncate(max);
         for (_, number) in held {
-            changed.insert(key(&self.table.at(number).client));
-            self.keep_last_seen(number);
+            let session = self.table.at_mut(number);
+            changed.insert(key(&session.client));
+            // The cohort's time ends with the cohort.
+            session.last_seen_ms = self.cohorts.last_seen_ms(session).unwrap_or(0);
             self.disconnect(number, CloseKind::Unclean, EventKind::NodeLost, changed);
         }
         if is_last {
@@ -357,7 +366,7 @@ impl Sessions {
             let Some(number) = self.timers.pop() else {
                 break;
             };
-            if self.is_full(number) {
+            if self.effects.is_full_for(self.table.at(number)) {
                 // A later session may belong to a light user.
                 deferred.push(number);
                 continue;
@@ -375,7 +384,7 @@ impl Sessions {
                 continue;
             }
             if let Some(will) = will {
-                self.publish_will(number, will.record, changed);
+                self.effects.publish_will(session, will.record, changed);
             }
             self.timers.set(self.table.at(number), number);
         }
@@ -392,8 +401,8 @@ impl Sessions {
         kind: EventKind,
         changed: &mut Changed,
     ) {
-        self.record_event(number, kind);
         let session = self.table.at_mut(number);
+        self.effects.record_event(session, kind);
         let attachment = session.attachment.as_mut();
         let (displaced, previous) =
             attachment.map_or((None, None), |it| (it.displaced.take(), it.previous));
@@ -402,17 +411,18 @@ impl Sessions {
             session.expiry_s = restored.interval_s;
             if restored.interval_s == 0 {
                 // The attach has ended any earlier session, and no connection has used the new one.
-                self.record_event(number, EventKind::Ended);
+                self.effects.record_event(session, EventKind::Ended);
             }
         }
         // [MQTT-3.1.2-10]: DISCONNECT with reason code 0x00 removes the Will Message.
         let will = self
             .take_attachment(number)
             .filter(|_| close_kind == CloseKind::Unclean);
+        let session = self.table.at(number);
         let delayed = match (close_kind, will) {
             (CloseKind::Unused, _) => displaced,
-            (_, Some(will)) if will.delay_s == 0 && !self.is_full(number) => {
-                self.publish_will(number, will.record, changed);
+            (_, Some(will)) if will.delay_s == 0 && !self.effects.is_full_for(session) => {
+                self.effects.publish_will(session, will.record, changed);
                 None
             }
             // The session holds the will until the outbox has space.
@@ -420,7 +430,7 @@ impl Sessions {
                 due: self.timers.now_ms(),
                 record: will.record,
             }),
-            (_, will) => will.map(|will| self.delay(will)),
+            (_, will) => will.map(|will| self.timers.delay(will)),
         };
         self.reannounce(
             number,
@@ -433,7 +443,7 @@ impl Sessions {
         }
         if session.expiry_s == 0 {
             let needs_outbox = session.is_persistent || session.rare.is_some();
-            if !(needs_outbox && self.is_full(number)) {
+            if !(needs_outbox && self.effects.is_full_for(session)) {
                 return self.end(number, None, changed);
             }
             // The outbox is full, so a later tick ends the session.
@@ -450,11 +460,9 @@ impl Sessions {
 
     /// Removes a session's attachment, if any, and copies its cohort's floors into its own cursors. Returns the Will Message.
     fn take_attachment(&mut self, number: u32) -> Option<Will> {
-        let session = self.table.at(number);
-        session.attachment.as_ref()?;
-        let cursors = self.cursors(session);
+        self.table.at(number).attachment.as_ref()?;
         let session = self.table.at_mut(number);
-        session.cursors = cursors.into();
+        session.cursors = self.cohorts.cursors_of(session).into();
         session.prune();
         let Attachment { holder, will, .. } = *session.attachment.take()?;
         self.cohorts.detach(holder, (session.incarnation, number));
@@ -466,7 +474,8 @@ impl Sessions {
     /// Ends a detached session, and publishes its Will Message if one is left [MQTT-3.1.2-8], [MQTT-3.1.2-8 v3.1.1].
     fn end(&mut self, number: u32, will: Option<Will>, changed: &mut Changed) {
         if self.table.at(number).is_persistent {
-            self.record_event(number, EventKind::Ended);
+            self.effects
+                .record_event(self.table.at(number), EventKind::Ended);
         }
         self.timers.unset(self.table.at(number));
         self.inflight.remove(&number);
@@ -483,21 +492,25 @@ impl Sessions {
         let delayed = session.take_delayed_will().map(|will| will.record);
         let will = will.map(|will| will.record).or(delayed);
         if let Some(will) = will {
-            self.outbox_space
-                .add(session.owner.as_deref(), will.len(), changed);
-            self.effects.push(Effect::Publish(will));
+            self.effects.publish_will(&session, will, changed);
         }
         if session.is_persistent {
             self.stored -= 1;
-            let bytes = (session.client.len() + 32) * usize::from(self.partitions);
-            self.outbox_space
-                .add(session.owner.as_deref(), bytes, changed);
-            self.effects.push(Effect::Release {
-                client: session.client_id(),
-                session: session.incarnation,
-            });
-            self.effects.extend(session.owner.map(Effect::Disowned));
+            self.effects.release(&session, self.partitions, changed);
         }
+    }
+}
+
+impl Session {
+    /// Whether an attach to this session would put a will or the session's end into the outbox at
+    /// once.
+    fn needs_outbox(&self, is_resumed: bool, now_ms: u64) -> bool {
+        let will = self.attachment.as_ref().and_then(|it| it.will.as_ref());
+        let delayed = self.rare.as_ref().and_then(|rare| rare.will.as_ref());
+        let is_due = will.is_some_and(|will| will.delay_s == 0)
+            || delayed.is_some_and(|will| will.due <= now_ms);
+        let has_will = will.is_some() || delayed.is_some();
+        is_due || (!is_resumed && (self.is_persistent || has_will))
     }
 }
 

@@ -41,11 +41,13 @@ pub(in super::super) fn change(
             }
         }
         LossRecord::Resuming { client, epoch } => {
-            if let Ok(number) = sessions.attached_session(client, *epoch) {
+            if let Ok(number) = sessions.table.find_attached(client, *epoch) {
                 sessions.table.at_mut(number).set_loss(Some(*epoch));
                 changed.insert(key(&client.0));
                 // The event of the attach may have been published without the loss.
-                sessions.record_event(number, EventKind::Connected);
+                sessions
+                    .effects
+                    .record_event(sessions.table.at(number), EventKind::Connected);
             }
         }
         LossRecord::Confirm {
@@ -59,7 +61,7 @@ pub(in super::super) fn change(
                     .at(number)
                     .loss()
                     .is_some_and(|it| it <= *epoch)
-                && (sessions.emits_events || !needs_event)
+                && (sessions.effects.emits_events || !needs_event)
             {
                 sessions.table.at_mut(number).set_loss(None);
                 changed.insert(key(&client.0));
@@ -75,7 +77,8 @@ pub(in super::super) fn flag_unrestored(
     partition: PartitionId,
     upto: Position,
 ) {
-    let floor = |sessions: &Sessions, session: &Session| sessions.floor(session, partition);
+    let floor =
+        |sessions: &Sessions, session: &Session| sessions.cohorts.floor_of(session, partition);
     flag_readers(sessions, partition, upto, floor, &mut Changed::default());
 }
 
@@ -107,7 +110,8 @@ fn unflagged_that_need(sessions: &Sessions, partition: PartitionId, lost: &LostT
         .interest
         .for_each_match(&lost.topic, |filter, number| {
             let session = sessions.table.at(number);
-            if session.loss() == Some(UNREPORTED) || sessions.floor(session, partition) >= lost.last
+            if session.loss() == Some(UNREPORTED)
+                || sessions.cohorts.floor_of(session, partition) >= lost.last
             {
                 return;
             }

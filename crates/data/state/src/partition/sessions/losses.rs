@@ -76,7 +76,7 @@ impl Sessions {
                     .subscription(filter)
                     .and_then(|subscription| subscription.since(partition))
                     .unwrap_or_default();
-                let above = since.max(self.floor(session, partition));
+                let above = since.max(self.cohorts.floor_of(session, partition));
                 let known = waiting.entry(number).or_insert(above);
                 *known = above.min(*known);
             });
@@ -98,7 +98,7 @@ impl Sessions {
         messages: u64,
         changed: &mut Changed,
     ) {
-        if let Ok(number) = self.attached_session(client, epoch) {
+        if let Ok(number) = self.table.find_attached(client, epoch) {
             self.table.at_mut(number).add_lost(messages);
             changed.insert(key(&client.0));
         }
@@ -115,7 +115,7 @@ impl Sessions {
             return;
         }
         changed.insert(key(&session.client));
-        let now = self.cursors(self.table.at(number));
+        let now = self.cohorts.cursors_of(self.table.at(number));
         let session = self.table.at_mut(number);
         let mut own = session.cursors.to_vec();
         for (partition, upto) in &loss.upto {

@@ -10,7 +10,6 @@ use magpie_codec::{QoS, TopicFilter};
 use super::Sessions;
 use super::interest::Interest;
 use super::session::{Session, Subscription};
-use crate::partition::limits::memory::Weight;
 use crate::partition::limits::weights::{Extras, MemoryWeights};
 use crate::{ClientId, partitions_of};
 
@@ -34,44 +33,34 @@ pub(super) struct Subscriptions {
     memory: usize,
 }
 
-/// The queries for the memory of a partition's sessions.
-#[derive(Clone, Copy)]
-pub(in crate::partition) struct SessionMemory<'a>(pub(in crate::partition) &'a Sessions);
-
-impl<'a> SessionMemory<'a> {
-    /// It is current after [`settle_memory`], which ends every command.
-    pub(in crate::partition) const fn total(self, weights: &MemoryWeights) -> u64 {
-        self.0.owners.memory() + self.0.interest.memory() + weights.of(self.0.interest.extras)
-    }
-
-    pub(in crate::partition) fn weight(self, user: &str) -> Weight {
-        self.0.owners.weight(user)
+impl Sessions {
+    /// It is current after [`settle_memory`](Self::settle_memory), which ends every command.
+    pub(in crate::partition) const fn memory(&self, weights: &MemoryWeights) -> u64 {
+        self.owners.memory() + self.interest.memory() + weights.of(self.interest.extras)
     }
 
     /// The user that a client's session counts for.
-    pub(in crate::partition) fn owner_of(self, client: &ClientId) -> Option<&'a str> {
-        let table = &self.0.table;
-        table.at(table.find(&client.0)?).owner.as_deref()
+    pub(in crate::partition) fn owner_of(&self, client: &ClientId) -> Option<&str> {
+        self.table.get(&client.0)?.owner.as_deref()
     }
 
     /// The bytes that a client's session may add in any case, because it has replaced a larger one.
-    pub(in crate::partition) fn credit_of(self, client: &ClientId) -> u64 {
-        let session = self.0.table.find(&client.0).map(|it| self.0.table.at(it));
-        let credited = session.filter(|it| it.credit_bytes() > 0);
+    pub(in crate::partition) fn credit_of(&self, client: &ClientId) -> u64 {
+        let credited = self.table.get(&client.0).filter(|it| it.credit_bytes() > 0);
         credited.map_or(0, |it| {
             it.credit_bytes()
-                .saturating_sub(it.charged_subscriptions(&self.0.weights))
+                .saturating_sub(it.charged_subscriptions(&self.weights))
         })
     }
 
     /// The memory with which a session's first connection counts against the ceiling for the
     /// subscriptions of these memberships. A session that is resumed always gets them.
-    pub(in crate::partition) fn growth(
-        self,
+    pub(in crate::partition) fn membership_growth(
+        &self,
         number: u32,
         memberships: &[(TopicFilter, QoS)],
     ) -> u64 {
-        let session = self.0.table.at(number);
+        let session = self.table.at(number);
         if session
             .attached()
             .is_none_or(|(epoch, _)| epoch != session.incarnation)
@@ -80,21 +69,21 @@ impl<'a> SessionMemory<'a> {
         }
         let filters = memberships.iter().map(|(filter, _)| filter);
         let new = filters.filter(|it| session.position_of(it.as_str()).is_err());
-        let partitions = |filter| partitions_of(filter, self.0.partitions).count();
-        new.map(|it| Subscription::memory_of_new(it.as_str(), partitions(it), &self.0.weights))
+        let partitions = |filter| partitions_of(filter, self.partitions).count();
+        new.map(|it| Subscription::memory_of_new(it.as_str(), partitions(it), &self.weights))
             .sum()
     }
-}
 
-/// Weighs the sessions that may have changed since the last call.
-pub(in crate::partition) fn settle_memory(sessions: &mut Sessions) {
-    let Sessions { table, owners, .. } = sessions;
-    while let Some((old, new)) = table.pop_touched() {
-        if old.owner == new.owner {
-            owners.reweigh(new.owner.as_ref(), old.bytes, new.bytes);
-        } else {
-            owners.reweigh(old.owner.as_ref(), old.bytes, 0);
-            owners.reweigh(new.owner.as_ref(), 0, new.bytes);
+    /// Weighs the sessions that may have changed since the last call.
+    pub(in crate::partition) fn settle_memory(&mut self) {
+        while let Some((old, new)) = self.table.pop_touched() {
+            if old.owner == new.owner {
+                self.owners
+                    .reweigh(new.owner.as_ref(), old.bytes, new.bytes);
+            } else {
+                self.owners.reweigh(old.owner.as_ref(), old.bytes, 0);
+                self.owners.reweigh(new.owner.as_ref(), 0, new.bytes);
+            }
         }
     }
 }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use magpie_codec::TopicName;
 use magpie_failpoint::Size;
 
+use super::cohorts::Cohorts;
 use super::recipients::{is_unreported, replay_of};
 use super::session::Session;
 use super::{Sessions, cursors};
@@ -31,7 +32,7 @@ pub trait Tally: Default {
 /// One subscription that queues messages, as it concerns one partition.
 #[derive(Debug)]
 pub struct Need<'a> {
-    sessions: &'a Sessions,
+    cohorts: &'a Cohorts,
     session: &'a Session,
     filter: &'a str,
     partition: PartitionId,
@@ -119,7 +120,7 @@ impl<T: Tally> NeedsByFilter<T> {
         let mut repeated_work = 1;
         sessions.interest.for_each_filter(topic, |filter, numbers| {
             let need = |(number, ()): &(u32, ())| Need {
-                sessions,
+                cohorts: &sessions.cohorts,
                 session: sessions.table.at(*number),
                 filter,
                 partition,
@@ -200,11 +201,11 @@ impl Need<'_> {
     #[must_use]
     pub fn awaits_progress(&self, position: Position) -> bool {
         let place = (self.partition, position);
-        is_unreported(self.sessions, self.session, self.filter, place)
+        is_unreported(self.cohorts, self.session, self.filter, place)
     }
 
     fn floor(&self) -> Position {
-        self.sessions.floor(self.session, self.partition)
+        self.cohorts.floor_of(self.session, self.partition)
     }
 }
 
@@ -287,7 +288,7 @@ impl InflightSearch {
                 return None;
             }
             let session = sessions.table.at(*number);
-            let floor = sessions.floor(session, partition);
+            let floor = sessions.cohorts.floor_of(session, partition);
             let here = session.inflight().iter().filter(|it| {
                 it.partition == partition
                     // A share group keeps its assigned messages itself.

@@ -10,7 +10,7 @@ use crate::partition::limits::reserve::Usage;
 
 /// Users with at least one session here.
 #[derive(Debug, Default)]
-pub(super) struct Owners {
+pub(in super::super) struct Owners {
     counts: HashMap<Arc<str>, Counts, foldhash::fast::RandomState>,
     /// The [`address`] of the user's name, and the session number, for each persistent session.
     persistent: BTreeSet<(usize, u32)>,
@@ -37,7 +37,7 @@ impl Owners {
         self.memories.total() + self.unowned_memory
     }
 
-    pub(super) fn weight(&self, name: &str) -> Weight {
+    pub(in super::super) fn weight(&self, name: &str) -> Weight {
         let own = match name {
             "" => self.unowned_memory,
             _ => self.counts.get(name).map_or(0, |it| it.memory),
@@ -125,6 +125,10 @@ impl Owners {
             self.amounts.replace(before, before + 1);
             counts.persistent += 1;
         }
+    }
+
+    pub(in super::super) fn has_persistent(&self, name: &str) -> bool {
+        self.numbers_in(&self.persistent, name).next().is_some()
     }
 
     /// The numbers of a user's persistent sessions.

@@ -5,7 +5,6 @@
 
 use super::super::Changed;
 use super::super::events::EventKind;
-use super::session::Session;
 use super::{Sessions, key};
 use crate::{ClientId, Epoch, NodeIncarnation};
 
@@ -31,34 +30,13 @@ impl Sessions {
         }
     }
 
-    pub(in super::super) fn alive(
-        &mut self,
-        stream: NodeIncarnation,
-        at_ms: u64,
-        changed: &mut Changed,
-    ) {
-        self.cohorts.set_alive_ms(stream, at_ms, changed);
-    }
-
-    /// When a session's client was last known to be connected, in Unix milliseconds.
-    pub(super) fn last_seen_ms(&self, session: &Session) -> Option<u64> {
-        let holder = session.attached().map(|(_, holder)| holder);
-        let alive_ms = holder.map_or(0, |stream| self.cohorts.alive_ms(stream));
-        Some(session.last_seen_ms.max(alive_ms)).filter(|ms| *ms > 0)
-    }
-
-    /// Copies the cohort's time into a session whose node has failed.
-    pub(super) fn keep_last_seen(&mut self, number: u32) {
-        let last_seen_ms = self.last_seen_ms(self.table.at(number));
-        self.table.at_mut(number).last_seen_ms = last_seen_ms.unwrap_or(0);
-    }
-
     /// Reports the session as ended in place of the event of the attach at `epoch`, and returns true, unless that attach was rejected.
     pub(in super::super) fn deleted(&mut self, client: &ClientId, epoch: Epoch) -> bool {
-        let Ok(number) = self.attached_session(client, epoch) else {
+        let Ok(number) = self.table.find_attached(client, epoch) else {
             return false;
         };
-        self.record_event(number, EventKind::Ended);
+        self.effects
+            .record_event(self.table.at(number), EventKind::Ended);
         true
     }
 }

@@ -20,7 +20,7 @@ impl Sessions {
         }
         self.cohorts.raise(stream, floors, changed);
         for (client, epoch) in joined {
-            let Some(number) = self.held_by(stream, client, *epoch) else {
+            let Some(number) = self.table.find_held(stream, client, *epoch) else {
                 continue;
             };
             let session = self.table.at_mut(number);
@@ -38,11 +38,11 @@ impl Sessions {
             epoch,
             progress,
         } = laggard;
-        let Some(number) = self.held_by(stream, client, *epoch) else {
+        let Some(number) = self.table.find_held(stream, client, *epoch) else {
             return;
         };
         changed.insert(key(&client.0));
-        let mut all: Vec<Cursor> = self.cursors(self.table.at(number));
+        let mut all: Vec<Cursor> = self.cohorts.cursors_of(self.table.at(number));
         cursors::merge(&mut all, progress);
         self.entries_cut += cursors::truncate(&mut all);
         let session = self.table.at_mut(number);
@@ -50,11 +50,5 @@ impl Sessions {
         if let Some(attachment) = &mut session.attachment {
             attachment.is_joined = false;
         }
-    }
-
-    fn held_by(&self, stream: NodeIncarnation, client: &ClientId, epoch: Epoch) -> Option<u32> {
-        let number = self.attached_session(client, epoch).ok()?;
-        let (_, holder) = self.table.at(number).attached()?;
-        (holder == stream).then_some(number)
     }
 }

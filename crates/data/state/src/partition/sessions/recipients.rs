@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use magpie_codec::{QoS, Text, TopicFilter, TopicName};
 
+use super::cohorts::Cohorts;
 use super::session::{Session, Subscription};
 use super::{Sessions, cursors};
 use crate::partition::HistoryState;
@@ -51,6 +52,7 @@ impl Recipients<'_> {
         limit: usize,
     ) -> Vec<Recipient> {
         let sessions = self.sessions;
+        let cohorts = &sessions.cohorts;
         let mut found: BTreeMap<&str, (&Session, Vec<&Subscription>)> = BTreeMap::new();
         let interest = &sessions.interest;
         interest.for_each_match(&newest.topic, |filter, number| {
@@ -67,13 +69,13 @@ impl Recipients<'_> {
                 true => newest.by_others,
                 false => newest.position,
             };
-            if is_unacknowledged(sessions, session, subscription, partition, position)
+            if is_unacknowledged(cohorts, session, subscription, partition, position)
                 || is_addressed(session, subscription, partition, position)
                     && self.awaits_replay(session, filter, &newest.topic, (partition, position))
             {
                 magpie_failpoint::case!(
                     "push names a session only for its replay",
-                    !is_unacknowledged(sessions, session, subscription, partition, position)
+                    !is_unacknowledged(cohorts, session, subscription, partition, position)
                 );
                 let (_, subscriptions) = found.entry(client).or_insert((session, Vec::new()));
                 subscriptions.push(subscription);
@@ -105,10 +107,11 @@ impl Recipients<'_> {
         position: Position,
     ) -> bool {
         let sessions = self.sessions;
+        let cohorts = &sessions.cohorts;
         let mut awaits = false;
         sessions.interest.for_each_match(topic, |filter, number| {
             let session = sessions.table.at(number);
-            awaits = awaits || is_unreported(sessions, session, filter, (partition, position));
+            awaits = awaits || is_unreported(cohorts, session, filter, (partition, position));
         });
         awaits
     }
@@ -133,7 +136,7 @@ impl Recipients<'_> {
 
 /// Whether a session of a cohort may have acknowledged a message, which its node has yet to report.
 pub(super) fn is_unreported(
-    sessions: &Sessions,
+    cohorts: &Cohorts,
     session: &Session,
     filter: &str,
     (partition, position): (PartitionId, Position),
@@ -141,12 +144,12 @@ pub(super) fn is_unreported(
     session.attachment.as_ref().is_some_and(|it| it.is_joined)
         && session
             .subscription(filter)
-            .is_some_and(|it| is_unacknowledged(sessions, session, it, partition, position))
+            .is_some_and(|it| is_unacknowledged(cohorts, session, it, partition, position))
 }
 
 /// Whether the message at `position` is queued for this subscription, or was sent without a PUBACK or PUBREC in return.
 fn is_unacknowledged(
-    sessions: &Sessions,
+    cohorts: &Cohorts,
     session: &Session,
     subscription: &Subscription,
     partition: PartitionId,
@@ -158,7 +161,7 @@ fn is_unacknowledged(
         })
     };
     is_addressed(session, subscription, partition, position)
-        && position > sessions.floor(session, partition)
+        && position > cohorts.floor_of(session, partition)
         && !cursors::is_done(&session.cursors, partition, position)
         && !is_received()
 }

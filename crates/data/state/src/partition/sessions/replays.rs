@@ -10,7 +10,7 @@ impl Sessions {
         record: ReplayRecord,
         changed: &mut Changed,
     ) -> Result<(), Superseded> {
-        let number = self.attached_session(&record.client, record.epoch)?;
+        let number = self.table.find_attached(&record.client, record.epoch)?;
         let session = self.table.at_mut(number);
         changed.insert(key(&session.client));
         let rare = session.rare.get_or_insert_default();

@@ -26,7 +26,7 @@ impl From<Superseded> for SubscribeError {
 /// Whether the client's session is this incarnation, and has a subscription with this filter.
 #[must_use]
 pub fn is_subscribed(sessions: &Sessions, client: &str, session: Epoch, filter: &str) -> bool {
-    let known = sessions.table.find(client).map(|it| sessions.table.at(it));
+    let known = sessions.table.get(client);
     known.is_some_and(|it| it.incarnation == session && it.position_of(filter).is_ok())
 }
 
@@ -39,7 +39,7 @@ impl Sessions {
         headroom: Headroom,
         changed: &mut Changed,
     ) -> Result<(), SubscribeError> {
-        let number = self.attached_session(client, epoch)?;
+        let number = self.table.find_attached(client, epoch)?;
         self.add_subscriptions(number, subscriptions, headroom, changed)
     }
 
@@ -143,7 +143,7 @@ impl Sessions {
         inflight: &[Inflight],
         changed: &mut Changed,
     ) -> Result<(), Superseded> {
-        let number = self.attached_session(client, epoch)?;
+        let number = self.table.find_attached(client, epoch)?;
         if self.table.at(number).is_persistent && !inflight.is_empty() {
             changed.insert(key(&client.0));
             self.enter_inflight(number, inflight);

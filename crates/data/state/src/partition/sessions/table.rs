@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use magpie_router::Index;
 
+use super::Superseded;
 use super::session::Session;
 use super::sorted::Sorted;
+use crate::{ClientId, Epoch, NodeIncarnation};
 
 /// The capacity that the list of touched slots keeps between commands.
 const TOUCHED_CAPACITY: usize = 1024;
@@ -48,6 +50,30 @@ impl Table {
     pub(super) fn find(&self, client: &str) -> Option<u32> {
         let is_it = |number| &*self.at(number).client == client;
         self.by_client.find(self.hasher.hash_one(client), is_it)
+    }
+
+    pub(super) fn get(&self, client: &str) -> Option<&Session> {
+        Some(self.at(self.find(client)?))
+    }
+
+    /// The number of the client's session, if the connection with `epoch` is attached to it.
+    pub(super) fn find_attached(&self, client: &ClientId, epoch: Epoch) -> Result<u32, Superseded> {
+        let number = self.find(&client.0).ok_or(Superseded)?;
+        match self.at(number).attached() {
+            Some((attached, _)) if attached == epoch => Ok(number),
+            _ => Err(Superseded),
+        }
+    }
+
+    /// As [`find_attached`](Self::find_attached), if `stream` also holds that connection.
+    pub(super) fn find_held(
+        &self,
+        stream: NodeIncarnation,
+        client: &ClientId,
+        epoch: Epoch,
+    ) -> Option<u32> {
+        let number = self.find(&client.0)?;
+        (self.at(number).attached() == Some((epoch, stream))).then_some(number)
     }
 
     pub(super) fn at(&self, number: u32) -> &Session {

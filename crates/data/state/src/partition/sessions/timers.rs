@@ -5,26 +5,25 @@
 
 use std::collections::BTreeMap;
 
-use super::session::{NEVER, Session};
-use crate::Epoch;
+use bytes::Bytes;
+
+use super::session::{DelayedWill, NEVER, Session, Will};
+use crate::wire::read_u64;
+use crate::{DecodeError, Epoch};
 
 /// The most by which one tick advances the clock, in milliseconds.
 pub const TICK_MS_MAX: u32 = 1000;
 
 #[derive(Debug, Default)]
-pub(super) struct Timers {
+pub(in super::super) struct Timers {
     now_ms: u64,
     /// Session numbers by due time. The session's incarnation breaks ties, so that all replicas have the same order.
     due: BTreeMap<(u64, Epoch), u32>,
 }
 
 impl Timers {
-    pub(super) const fn now_ms(&self) -> u64 {
+    pub(in super::super) const fn now_ms(&self) -> u64 {
         self.now_ms
-    }
-
-    pub(super) fn set_now_ms(&mut self, now_ms: u64) {
-        self.now_ms = now_ms;
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -37,6 +36,14 @@ impl Timers {
         match seconds {
             u32::MAX => NEVER,
             _ => self.now_ms + u64::from(TICK_MS_MAX) + u64::from(seconds) * 1000,
+        }
+    }
+
+    /// Starts the delay of a Will Message.
+    pub(super) fn delay(&self, will: Will) -> DelayedWill {
+        DelayedWill {
+            due: self.after_s(will.delay_s),
+            record: will.record,
         }
     }
 
@@ -62,5 +69,15 @@ impl Timers {
         let entry = self.due.first_entry()?;
         let (due, _) = *entry.key();
         (due <= self.now_ms).then(|| entry.remove())
+    }
+
+    /// The row of the clock. The timers are derived from the sessions.
+    pub(in super::super) fn value(&self) -> Option<Vec<u8>> {
+        Some(self.now_ms.to_le_bytes().to_vec())
+    }
+
+    pub(in super::super) fn load(&mut self, mut value: Bytes) -> Result<(), DecodeError> {
+        self.now_ms = read_u64(&mut value, "clock")?;
+        Ok(())
     }
 }

@@ -15,10 +15,6 @@ use crate::{
 };
 
 impl Sessions {
-    pub(in super::super) fn has_persistent(&self, owner: &str) -> bool {
-        !self.owners.persistent_sessions(owner).is_empty()
-    }
-
     /// The owners of the persistent ones among `limit` sessions, and the `from` for the next call.
     #[must_use]
     pub fn persistent_owners(&self, from: u32, limit: usize) -> (Vec<Text>, Option<u32>) {
@@ -90,7 +86,7 @@ impl Sessions {
         epoch: Epoch,
         revision: Position,
     ) -> Result<Option<u32>, Superseded> {
-        let number = self.attached_session(client, epoch)?;
+        let number = self.table.find_attached(client, epoch)?;
         let attachment = self.table.at(number).attachment.as_ref();
         let is_current = attachment.is_some_and(|it| it.membership_revision <= revision);
         Ok(is_current.then_some(number))
@@ -169,7 +165,7 @@ impl Sessions {
             let missing: Vec<_> = missing.collect();
             self.put_subscriptions(number, &missing, Headroom::UNLIMITED, changed);
         }
-        let number = self.attached_session(client, epoch)?;
+        let number = self.table.find_attached(client, epoch)?;
         let session = self.table.at_mut(number);
         changed.insert(key(&session.client));
         for it in started {

@@ -64,7 +64,7 @@ fn reject(replica: &mut Replica, original: &Message) -> Arc<Message> {
     let properties = letter.properties.get_or_insert_default();
     properties.user_properties.splice(..0, named);
     let letter = Arc::new(letter);
-    let cursor = replica.state.sinks()[0].cursor.clone();
+    let cursor = replica.state.sinks().all()[0].cursor.clone();
     let step = SinkCommand::Step(SinkStep {
         sink: 1,
         from: cursor.clone(),

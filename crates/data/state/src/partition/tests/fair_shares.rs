@@ -318,7 +318,7 @@ fn a_quota_starts_empty_and_is_renewed_each_day() {
     assert!(replica.state.has_timers());
 
     let clock = (DAY_MS - 1001).to_row();
-    replica.state.sessions.load_clock(clock.into()).unwrap();
+    replica.state.sessions.timers.load(clock.into()).unwrap();
     replica.pass_s(1);
     assert!(!stores(&mut replica, large()));
     replica.pass_s(1);

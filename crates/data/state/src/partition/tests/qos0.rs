@@ -122,7 +122,7 @@ fn the_option_at_the_index_of_a_message_decides_also_after_a_restart() {
         replica.send(A1, &[copy("a/b"), copy("b")]);
         replica.index
     });
-    assert_eq!(replica.state.sinks()[0].missed, 3);
+    assert_eq!(replica.state.sinks().all()[0].missed, 3);
     let series = replica.reloaded().series();
     assert_eq!(series, replica.state.series());
     let taken = sent_at.map(|at| series[0].takes(at, &topic("a/b"), true));

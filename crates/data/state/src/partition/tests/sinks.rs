@@ -37,7 +37,7 @@ fn a_backlog_begins_after_the_entry_that_adds_its_sink() {
     // A deposed leader's older copy commits late.
     replica.apply(&rules(1, &[(1, false)]));
     assert_eq!(floors(&replica), [2, 3]);
-    let sinks = replica.state.sinks().iter();
+    let sinks = replica.state.sinks().all().iter();
     assert!(
         sinks
             .map(SinkProgress::is_reading_history)
@@ -65,7 +65,7 @@ fn a_step_and_its_dead_letter_take_effect_once() {
     assert_eq!(floors(&replica), [2], "an open window is still needed");
     replica.apply(&step(&inside, &SinkCursor::after(3), None));
     assert_eq!(floors(&replica), [3]);
-    let sink = replica.state.sink(1).unwrap();
+    let sink = replica.state.sinks().get(1).unwrap();
     assert_eq!((sink.delivered, sink.dead_letters), (10, 1));
 }
 
@@ -81,7 +81,13 @@ fn a_suspended_sink_counts_exactly_the_messages_that_it_does_not_collect() {
     }
     // The stream retries its last batch.
     replica.append(A1, 5, &batch);
-    let missed: Vec<_> = replica.state.sinks().iter().map(|it| it.missed).collect();
+    let missed: Vec<_> = replica
+        .state
+        .sinks()
+        .all()
+        .iter()
+        .map(|it| it.missed)
+        .collect();
     assert_eq!(missed, [6, 0]);
     let series = replica.state.series().remove(0);
     let taken = sent_at

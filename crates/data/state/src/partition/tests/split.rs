@@ -600,7 +600,7 @@ fn every_child_continues_a_sink_at_its_parents_cursor_and_one_keeps_the_counters
     let series = old.replicas[0].state.series();
     let new = old.split();
     assert_eq!(those(&new, |it| it.state.series() == series), CHILDREN);
-    let sinks = CHILDREN.map(|it| new[it].state.sink(1).unwrap());
+    let sinks = CHILDREN.map(|it| new[it].state.sinks().get(1).unwrap());
     assert_eq!(
         sinks.map(|it| (it.cursor.done, it.delivered)),
         [(2, 7), (2, 0), (2, 0)]

@@ -235,7 +235,8 @@ fn an_outbox_stream_is_not_treated_as_a_node() {
     assert!(
         replica
             .state
-            .live_streams()
+            .streams
+            .live()
             .all(|stream| !stream.is_outbox())
     );
     assert!(!replica.state.holders().contains(&outbox));

@@ -36,10 +36,9 @@ pub(super) fn apply(
             {
                 return outcome.conflicting.push(ordinal);
             }
-            let epoch = Epoch::at(index, ordinal);
             let new = NewConnection {
                 client: &client,
-                epoch,
+                epoch: Epoch::at(index, ordinal),
                 holder: stream,
                 clean_start,
                 session_expiry_s,
@@ -48,43 +47,7 @@ pub(super) fn apply(
                 replaces_foreign,
                 will_owner: owner.as_ref().filter(|_| reports_positions),
             };
-            match state
-                .sessions
-                .attach(&new, &state.limits, headroom, changed)
-            {
-                Ok(attaching) => {
-                    magpie_failpoint::case!(
-                        "a connect follows an unfinished takeover",
-                        state.predecessors
-                            .of(&client)
-                            .iter()
-                            .any(|it| Some(it.holder)
-                                != attaching.superseded.map(|old| old.holder))
-                    );
-                    outcome.attached.push(Attached {
-                        ordinal,
-                        epoch,
-                        session_present: attaching.session_present,
-                        superseded: attaching.superseded,
-                        supersedes_clean: attaching.superseded.is_some()
-                            && !attaching.was_persistent
-                            && state.version >= Version::CLEAN_TAKEOVERS,
-                        earlier: state.predecessors.of(&client),
-                        owned: attaching.owned,
-                    });
-                    if let Some(old) = attaching.superseded
-                        && state.version >= Version::PREDECESSORS
-                    {
-                        state.predecessors.insert(&client, old, changed);
-                    }
-                }
-                // The missing entry in `attached` lets the sender distinguish a full partition from a takeover.
-                Err(AttachError::Full) => outcome.refused.push(ordinal),
-                Err(AttachError::MemoryFull) => {
-                    outcome.rejected.push((ordinal, Rejection::MemoryFull))
-                }
-                Err(AttachError::Foreign) => outcome.foreign.push(ordinal),
-            }
+            attach(state, &new, ordinal, headroom, outcome);
         }
         Record::Detach {
             client,
@@ -113,7 +76,7 @@ pub(super) fn apply(
         Record::ClientSeen { client, at_ms } => {
             state.sessions.seen(stream, &client, at_ms, changed)
         }
-        Record::NodeAlive { at_ms } => state.sessions.alive(stream, at_ms, changed),
+        Record::NodeAlive { at_ms } => state.sessions.cohorts.set_alive_ms(stream, at_ms, changed),
         Record::MarkDeleted { client } => {
             let attach = Epoch::at(index, ordinal.saturating_sub(1));
             if state.sessions.deleted(&client, attach) {
@@ -133,5 +96,46 @@ pub(super) fn apply(
         Record::FenceStream { stream } if stream.is_outbox() => {}
         Record::FenceStream { stream } => state.streams.end(stream, changed),
         _ => unreachable!("`apply_record` passes only the records of this subject"),
+    }
+}
+
+fn attach(
+    state: &mut PartitionState,
+    new: &NewConnection<'_>,
+    ordinal: u32,
+    headroom: Headroom,
+    outcome: &mut Outcome,
+) {
+    let changed = &mut state.changed;
+    let attaching = match state.sessions.attach(new, &state.limits, headroom, changed) {
+        Ok(attaching) => attaching,
+        // The missing entry in `attached` lets the sender distinguish a full partition from a takeover.
+        Err(AttachError::Full) => return outcome.refused.push(ordinal),
+        Err(AttachError::MemoryFull) => {
+            return outcome.rejected.push((ordinal, Rejection::MemoryFull));
+        }
+        Err(AttachError::Foreign) => return outcome.foreign.push(ordinal),
+    };
+    let earlier = state.predecessors.of(new.client);
+    let holder = attaching.superseded.map(|old| old.holder);
+    magpie_failpoint::case!(
+        "a connect follows an unfinished takeover",
+        earlier.iter().any(|it| Some(it.holder) != holder)
+    );
+    outcome.attached.push(Attached {
+        ordinal,
+        epoch: new.epoch,
+        session_present: attaching.session_present,
+        superseded: attaching.superseded,
+        supersedes_clean: attaching.superseded.is_some()
+            && !attaching.was_persistent
+            && state.version >= Version::CLEAN_TAKEOVERS,
+        earlier,
+        owned: attaching.owned,
+    });
+    if let Some(old) = attaching.superseded
+        && state.version >= Version::PREDECESSORS
+    {
+        state.predecessors.insert(new.client, old, changed);
     }
 }

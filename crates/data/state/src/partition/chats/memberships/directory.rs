@@ -134,7 +134,7 @@ impl MembershipHandler<'_> {
             return;
         };
         if self.table.directory.backfill == Backfill::NotBegun
-            || self.sessions.has_persistent(owner) != expected
+            || self.sessions.owners.has_persistent(owner) != expected
         {
             return;
         }
