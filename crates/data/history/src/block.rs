@@ -23,6 +23,10 @@ pub struct BlockWriter {
 impl BlockWriter {
     /// Appends an entry. Any order is allowed.
     pub fn push(&mut self, entry: &Entry<'_>) {
+        debug_assert!(
+            self.last.is_none() == self.bytes.is_empty(),
+            "the first entry refers to no other"
+        );
         let out = &mut self.bytes;
         let last = self.last.take();
         let (position, time_ms) = last.as_ref().map_or((0, 0), |it| (it.position, it.time_ms));

@@ -126,6 +126,10 @@ impl<T> Deref for Cached<T> {
 
 impl<T> Drop for Cached<T> {
     fn drop(&mut self) {
+        debug_assert!(
+            self.used.load(Relaxed) >= self.cost,
+            "a value counts while it exists"
+        );
         self.used.fetch_sub(self.cost, Relaxed);
     }
 }

@@ -35,6 +35,16 @@ impl Memtable {
     }
 
     pub(crate) fn push(&mut self, entry: &Entry<'_>) {
+        debug_assert!(
+            entry.position > self.span.above,
+            "the runs have the older entries"
+        );
+        debug_assert!(
+            self.items
+                .last()
+                .is_none_or(|last| last.position <= entry.position),
+            "entries arrive in the order of the log"
+        );
         let length =
             |bytes: &[u8]| u32::try_from(bytes.len()).expect("a message is far below 4 GiB");
         self.items.push(Item {

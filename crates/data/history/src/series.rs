@@ -227,6 +227,10 @@ impl Series {
             covered
         });
         if let Some(memtable) = memtable {
+            debug_assert!(
+                memtable.span.above == span.upto,
+                "the memtable continues behind the flushed run"
+            );
             view.memtable = Arc::new(memtable);
         }
         drop(contents);

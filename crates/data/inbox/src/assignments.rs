@@ -109,6 +109,10 @@ impl Assignments {
 
     pub(crate) fn defer(&mut self, id: AssignmentId) {
         if let Some(known) = self.known.get_mut(&id) {
+            debug_assert!(
+                known.stage == Stage::Queued,
+                "only a new assignment is deferred"
+            );
             known.stage = Stage::Deferred;
             self.deferred.push_back(id);
         }
@@ -165,6 +169,10 @@ impl Assignments {
     /// it is unknown, so that there is nothing to report.
     pub(crate) fn finish(&mut self, id: AssignmentId, is_bound: bool) -> Option<ShareDone> {
         let known = self.known.remove(&id)?;
+        debug_assert!(
+            known.stage != Stage::Done || known.qos == QoS::ExactlyOnce,
+            "only QoS 2 awaits its settlement"
+        );
         self.acknowledged += u64::from(known.qos > QoS::AtMostOnce);
         if is_bound && known.qos == QoS::ExactlyOnce {
             let stage = Stage::Done;
@@ -204,6 +212,10 @@ impl Assignments {
                 self.ended.push_back(*key);
             }
         }
+        debug_assert!(
+            self.ended.len() <= self.members.len(),
+            "a member leaves once"
+        );
         while self.ended.len() > ENDED_MAX {
             if let Some(oldest) = self.ended.pop_front() {
                 self.members.remove(&oldest);

@@ -107,6 +107,7 @@ impl Lanes {
         since: impl IntoIterator<Item = (PartitionId, Position)>,
         mut inflight: Positions,
     ) {
+        debug_assert!(self.is_persistent, "only a persistent session is restored");
         for cursor in cursors.clone() {
             let lane = self.lane_or_insert(cursor.partition, || {
                 Lane::unread(cursor.partition, cursor.floor)
@@ -191,6 +192,10 @@ impl Lanes {
         if position <= lane.handed {
             return Verdict::Known;
         }
+        debug_assert!(
+            is_persistent || lane.pending.is_empty(),
+            "only a persistent session tracks what is done"
+        );
         let is_blocked = lane.is_blocked(ahead_max);
         match &mut lane.source {
             Source::Behind { missed } | Source::Resuming { missed, .. } => {
@@ -215,6 +220,10 @@ impl Lanes {
 
     /// Records that the tail, having offered everything up to `after`, skips to `upto`. The lane reads that range from the log.
     pub(crate) fn miss(&mut self, partition: PartitionId, after: Position, upto: Position) {
+        debug_assert!(
+            self.is_persistent,
+            "the log keeps a gap only for a persistent session"
+        );
         if let Some(lane) = self.lane_mut(partition)
             && lane.handed < upto
         {
@@ -235,6 +244,10 @@ impl Lanes {
         let turn = self.turn.min(self.lanes.len());
         let mut in_turn = (turn..self.lanes.len()).chain(0..turn);
         let at = in_turn.find(|at| self.lanes[*at].must_read(self.ahead_max))?;
+        debug_assert!(
+            self.lanes[at].source != Source::Live,
+            "a live lane does not read"
+        );
         self.turn = at + 1;
         let lane = &self.lanes[at];
         let (Source::Behind { missed } | Source::Resuming { missed, .. }) = lane.source else {
@@ -357,6 +370,7 @@ impl Lanes {
 
     /// The session's progress. `passed` gives the position up to which each tail has offered every message, and must be sampled beforehand.
     pub(crate) fn cursors(&self, passed: impl Fn(PartitionId) -> Position) -> Vec<Cursor> {
+        debug_assert!(self.is_persistent, "other lanes do not track what is done");
         let cursor = |lane: &Lane| {
             let first_open = lane.pending.iter().find(|(_, is_done)| !is_done);
             let floor = match first_open {
@@ -404,6 +418,10 @@ impl Lanes {
             // Most sessions have few lanes, and never get more.
             self.lanes.reserve_exact(1);
             self.lanes.insert(at, new());
+            debug_assert!(
+                self.lanes.is_sorted_by(|a, b| a.partition < b.partition),
+                "the lanes are sorted by partition"
+            );
             at
         });
         &mut self.lanes[at]

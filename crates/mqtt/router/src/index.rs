@@ -38,6 +38,10 @@ impl Index {
 
     /// Adds a slot that is not in the index.
     pub fn insert(&mut self, hash: u64, slot: u32) {
+        debug_assert!(
+            self.find(hash, |it| it == slot).is_none(),
+            "a slot is in the index once"
+        );
         match self.shards.len() {
             0 => self.shards.push(HashTable::new()),
             1 if self.shards[0].len() >= UNSPLIT_MAX => self.split(),
@@ -80,6 +84,10 @@ impl Index {
 
     fn insert_tagged(&mut self, tagged: Tagged) {
         let shard = self.shard_of(tagged.tag);
+        debug_assert!(
+            self.shards.len().is_power_of_two(),
+            "the low bits of a tag select its shard"
+        );
         self.shards[shard].insert_unique(spread(tagged.tag), tagged, |it| spread(it.tag));
     }
 

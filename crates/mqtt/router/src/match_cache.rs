@@ -134,6 +134,11 @@ impl<T> MatchCache<T> {
             entries_max,
             bytes_max,
         } = self.limits;
+        debug_assert!(
+            !self.young.entries.contains_key(&topic),
+            "a topic is weighed once"
+        );
+        debug_assert!(cached.bytes <= bytes_max / 2, "an entry fits into a half");
         if self.young.entries.len() + 1 > entries_max / 2
             || self.young.bytes + cached.bytes > bytes_max / 2
         {
@@ -150,6 +155,10 @@ impl<T> Half<T> {
     fn take(&mut self, topic: &str) -> Option<(Box<str>, CachedMatch<T>)> {
         let (topic, cached) = self.entries.remove_entry(topic)?;
         self.bytes -= cached.bytes;
+        debug_assert!(
+            self.entries.is_empty() == (self.bytes == 0),
+            "only entries have weight"
+        );
         Some((topic, cached))
     }
 }

@@ -36,6 +36,10 @@ impl<T> Pages<T> {
             let size = if page == 0 { 0 } else { PAGE };
             self.pages.push(Vec::with_capacity(size));
         }
+        debug_assert!(
+            self.pages[page].len() == at as usize % PAGE,
+            "all pages but the last are full"
+        );
         self.pages[page].push(item);
         self.len += 1;
         at

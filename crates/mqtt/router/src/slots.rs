@@ -30,6 +30,7 @@ impl<T> Slots<T> {
         let Some(slot) = self.free.pop() else {
             return self.slots.push(Some(item));
         };
+        debug_assert!(self.slots[slot].is_none(), "a free number has no item");
         self.slots[slot] = Some(item);
         slot
     }

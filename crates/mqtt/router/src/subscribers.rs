@@ -44,6 +44,7 @@ impl<K: Copy + Ord, O> Subscribers<K, O> {
                 positions: None,
             })),
             Form::Many(mut many) => {
+                debug_assert!(!many.list.is_empty(), "an empty set has no list");
                 many.push(key, options);
                 Form::Many(many)
             }
@@ -94,6 +95,7 @@ impl<K: Copy + Ord, O> Subscribers<K, O> {
 
     /// Removes what is at a position below [`len`](Self::len); the last one takes the position.
     pub(crate) fn remove_at(&mut self, position: usize) -> O {
+        debug_assert!(position < self.len(), "the position has a key");
         if self.len() > 1
             && let Form::Many(many) = &mut self.0
         {
@@ -127,6 +129,10 @@ impl<K: Copy + Ord, O> Many<K, O> {
         self.list.push((key, options));
         if let Some(positions) = &mut self.positions {
             positions.insert(key, position);
+            debug_assert!(
+                positions.len() == self.list.len(),
+                "each key is in the list once"
+            );
         } else if self.list.len() > SCANNED_MAX {
             let all = self
                 .list
@@ -140,6 +146,10 @@ impl<K: Copy + Ord, O> Many<K, O> {
     fn swap_remove(&mut self, position: usize) -> O {
         let (key, options) = self.list.swap_remove(position);
         if let Some(positions) = &mut self.positions {
+            debug_assert!(
+                positions.get(&key) == Some(&(position as u32)),
+                "the index follows the list"
+            );
             positions.remove(&key);
             if let Some((moved, _)) = self.list.get(position) {
                 positions.insert(*moved, position as u32);

@@ -125,6 +125,7 @@ impl Inflight {
         if self.slots.len() < Self::SLOTS_MAX && (self.len + 1) * 2 > self.slots.len() {
             self.grow();
         }
+        debug_assert!(self.len < self.slots.len(), "a slot is free");
         let mut packet_id = PacketId::new(self.last_id).map_or(PacketId::MIN, PacketId::next);
         // The loop terminates because there are fewer entries than slots and ids.
         while self.slots[self.place(packet_id)].is_some() {
@@ -159,6 +160,11 @@ impl Inflight {
 
     fn put(&mut self, packet_id: PacketId, token: Token, step: Step, published: Option<Published>) {
         let place = self.place(packet_id);
+        debug_assert!(self.slots[place].is_none(), "no id is in use twice");
+        debug_assert!(
+            published.is_none() == (step == Step::Released),
+            "an entry has its message until it is released"
+        );
         self.bytes += bytes_of(published.as_ref());
         self.slots[place] = Some(Entry {
             packet_id,
@@ -196,6 +202,7 @@ impl Inflight {
         self.bytes -= bytes_of(entry.published());
         self.len -= 1;
         self.waiting_len -= usize::from(entry.step == Step::Waiting);
+        debug_assert!(self.waiting_len <= self.len, "only present entries wait");
         Some(entry)
     }
 
@@ -272,6 +279,7 @@ impl Inflight {
     /// Frees the table if no message is in flight.
     pub(crate) fn shrink(&mut self) {
         if self.len == 0 {
+            debug_assert!(self.bytes == 0, "an empty table counts no bytes");
             self.slots = Vec::new();
         }
     }
@@ -290,16 +298,25 @@ impl Inflight {
     }
 
     fn place(&self, id: PacketId) -> usize {
+        debug_assert!(
+            self.slots.len().is_power_of_two(),
+            "the low bits of an id select its slot"
+        );
         usize::from(id.number()) & (self.slots.len() - 1)
     }
 
     /// Doubles the table. Entries cannot collide, because their slots already differ in the old bits.
     fn grow(&mut self) {
         let len = (self.slots.len() * 2).max(Self::SLOTS_MIN);
+        debug_assert!(len <= Self::SLOTS_MAX, "no id needs a further slot");
         let mut old = std::mem::replace(&mut self.slots, Vec::with_capacity(len));
         self.slots.resize_with(len, || None);
         for entry in old.drain(..).flatten() {
             let place = self.place(entry.packet_id);
+            debug_assert!(
+                self.slots[place].is_none(),
+                "entries do not collide in a larger table"
+            );
             self.slots[place] = Some(entry);
         }
     }

@@ -59,6 +59,10 @@ impl PacketIds {
             block.words[word] &= !bit;
             block.len -= 1;
             self.len -= 1;
+            debug_assert!(
+                (block.len == 0) == block.words.iter().all(|it| *it == 0),
+                "a block is freed only without ids"
+            );
             if block.len == 0 && self.len > 0 {
                 // The last block stays, so that one id at a time costs no allocation.
                 self.blocks[at] = None;
@@ -78,6 +82,10 @@ impl PacketIds {
     /// Frees the blocks if the set is empty.
     pub(crate) fn shrink(&mut self) {
         if self.is_empty() {
+            debug_assert!(
+                self.blocks.iter().flatten().all(|it| it.len == 0),
+                "an empty set has only empty blocks"
+            );
             self.blocks = Vec::new();
         }
     }

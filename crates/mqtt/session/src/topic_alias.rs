@@ -117,6 +117,10 @@ impl OutboundAliases {
             return None;
         }
         self.turn += 1;
+        debug_assert!(
+            self.topics.len() <= usize::from(self.max),
+            "no alias exceeds the client's maximum"
+        );
         if let Some(at) = self.topics.iter().position(|(known, _)| known == topic) {
             self.topics[at].1 = self.turn;
             return Some((alias_of(at), false));

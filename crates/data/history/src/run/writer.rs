@@ -78,6 +78,10 @@ impl RunWriter {
     pub(crate) fn push(&mut self, entry: &Entry<'_>) -> Result<(), Error> {
         let (position, time_ms) = (entry.position, entry.time_ms);
         if self.block.bytes().is_empty() {
+            debug_assert!(
+                self.first_key.is_empty(),
+                "the index has the key of the previous block"
+            );
             put_bytes(&mut self.first_key, entry.topic);
             put_number(&mut self.first_key, position);
             self.bounds = [position, position, time_ms];
@@ -173,6 +177,7 @@ impl RunWriter {
         self.summary.bytes += block.len() as u64;
         put_number(&mut self.index, block.len() as u64);
         put_number(&mut self.index, crc32fast::hash(block).into());
+        debug_assert!(!self.first_key.is_empty(), "each block has a key");
         self.index.append(&mut self.first_key);
         for bound in self.bounds {
             put_number(&mut self.index, bound);

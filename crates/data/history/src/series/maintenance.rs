@@ -177,6 +177,11 @@ impl Series {
 
     /// Replaces adjacent runs of a view by one.
     pub(super) fn rewrite(&self, runs: &[Arc<Run>], view: &View) -> Result<(), Error> {
+        debug_assert!(
+            runs.windows(2)
+                .all(|it| it[0].summary.span.upto == it[1].summary.span.above),
+            "a merge covers no hole"
+        );
         let mut writer = self.writer(Span {
             above: runs[0].summary.span.above,
             upto: runs[runs.len() - 1].summary.span.upto,

@@ -193,6 +193,14 @@ impl Outbox {
     }
 
     fn close(&mut self, target: PartitionId, open: Open, changed: &mut Changed) {
+        debug_assert!(
+            (1..=BATCH_RECORDS).contains(&open.count),
+            "a batch has records, within the limit"
+        );
+        debug_assert!(
+            open.count == 1 || open.records.len() <= BATCH_BYTES,
+            "only a single record exceeds the size"
+        );
         self.bytes += open.records.len() as u64;
         let queue = self.by_target.entry(target).or_default();
         queue.last += 1;

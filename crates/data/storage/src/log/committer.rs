@@ -175,6 +175,7 @@ impl Committer {
     }
 
     fn encode_all(&mut self, batch: &[Operation]) -> Result<(), Error> {
+        debug_assert!(self.buffer.is_empty(), "the previous batch was written");
         self.places.clear();
         for operation in batch {
             self.encode_operation(&operation.action)?;
@@ -284,6 +285,10 @@ impl Committer {
     }
 
     fn encode_at(&mut self, offset: u32, header: Header, payload: &Bytes) {
+        debug_assert!(
+            self.written_watermark <= self.synced,
+            "a watermark never exceeds what is durable"
+        );
         let header = Header {
             watermark: self.synced,
             ..header
@@ -299,6 +304,10 @@ impl Committer {
     fn begin_segment(&mut self) -> Result<(), Error> {
         // The successor is durable before the seal, so recovery knows that it must exist.
         let segment = self.shared.spares.first()?;
+        debug_assert!(
+            segment.number > self.segment.number,
+            "positions grow from segment to segment"
+        );
         let offset = self.end();
         self.encode_at(offset, record(Kind::Seal, 0, 0, 0), &Bytes::new());
         self.write()?;
@@ -346,6 +355,7 @@ impl Committer {
     }
 
     fn sync(&mut self) -> Result<(), Error> {
+        debug_assert!(self.buffer.is_empty(), "a sync covers all encoded records");
         let start = Instant::now();
         self.segment.sync()?;
         self.shared.metrics.synced(start.elapsed());
@@ -487,6 +497,10 @@ impl Committer {
                 || (self.cached_bytes > CACHED_BYTES_ALWAYS && now - oldest.since > CACHED_FOR)
         }) {
             self.cached_bytes -= oldest.bytes;
+            debug_assert!(
+                self.cached.is_empty() == (self.cached_bytes == 0),
+                "only cached appends count"
+            );
             oldest.group.lock().evict_recent(oldest.upto);
         }
     }
@@ -556,6 +570,7 @@ fn payloads(batch: &[Operation]) -> impl Iterator<Item = &Bytes> {
 }
 
 fn take_front<'a>(places: &mut &'a [Extent], count: usize) -> &'a [Extent] {
+    debug_assert!(count <= places.len(), "each operation has its records");
     let (front, rest) = places.split_at(count.min(places.len()));
     *places = rest;
     front

@@ -141,6 +141,7 @@ pub(super) trait AnyRegister {
 
 impl<T> AnyRegister for Register<T> {
     fn written(&mut self, place: Extent, is_copy: bool) -> Extent {
+        debug_assert!(place.is_some(), "a written record has a location");
         if !is_copy {
             self.queued -= 1;
         }
@@ -228,12 +229,20 @@ impl Group {
     }
 
     pub(super) fn append(&mut self, entry: &Entry) {
+        debug_assert!(
+            self.expected().is_none_or(|it| it == entry.index),
+            "a log has no gaps"
+        );
         let slot = Slot::pending(entry.payload.len() as u32, entry.term);
         if self.slots.is_empty() {
             self.durable_next = entry.index;
         }
         self.slots.insert(entry.index, slot);
         self.recent.push_back(entry.payload.clone());
+        debug_assert!(
+            self.recent.len() as u64 <= self.slots.next() - self.slots.first(),
+            "the cache is a suffix of the log"
+        );
     }
 
     /// Records the locations of a durable append that starts at index `first`, except for entries truncated or purged since. Returns the
@@ -257,6 +266,7 @@ impl Group {
             .unwrap_or(u64::MAX);
         for (index, place) in (first..limit).zip(places) {
             if let Some(slot) = self.slots.get_mut(index) {
+                debug_assert!(place.is_some(), "a durable entry has a location");
                 slot.segment = place.segment;
                 slot.offset = place.offset;
                 live.add(*place);
@@ -271,6 +281,7 @@ impl Group {
         let mut freed = SegmentBytes::default();
         let dropped = self.slots.next().saturating_sub(from) as usize;
         self.slots.truncate(from, |slot| freed.add(slot.place()));
+        debug_assert!(self.slots.next() <= from, "no truncated entry stays");
         self.recent
             .truncate(self.recent.len().saturating_sub(dropped));
         self.durable_next = self.durable_next.min(from);
@@ -280,6 +291,10 @@ impl Group {
     }
 
     pub(super) fn truncation_written(&mut self) {
+        debug_assert!(
+            self.is_removed || !self.truncations_queued.is_empty(),
+            "each truncation is written once"
+        );
         self.truncations_queued.pop_front();
     }
 
@@ -287,6 +302,7 @@ impl Group {
         let mut freed = SegmentBytes::default();
         let upto = purged.index;
         self.slots.purge(upto, |slot| freed.add(slot.place()));
+        debug_assert!(self.slots.first() > upto, "no purged entry stays");
         let kept = (self.slots.next() - self.slots.first()) as usize;
         while self.recent.len() > kept {
             self.recent.pop_front();

@@ -108,6 +108,10 @@ impl Slots {
         self.blocks[(number - self.first_block) as usize][(index % BLOCK) as usize] = slot;
         self.first = self.first.min(index);
         self.next = self.next.max(index + 1);
+        debug_assert!(
+            self.first_block == self.first / BLOCK,
+            "the first block holds the first entry"
+        );
     }
 
     /// Drops entries from `from` on; `gone` sees each that was known.

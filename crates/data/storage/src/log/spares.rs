@@ -46,6 +46,7 @@ impl Spares {
     }
 
     pub(super) fn remove_first(&self) {
+        debug_assert!(self.count() > 0, "only the committer takes a spare");
         self.state.lock().ready.pop_front();
         self.call_keeper();
     }

@@ -55,6 +55,10 @@ impl WriteBuffer {
             from = *at;
         }
         slices.push(IoSlice::new(&self.copied[from..]));
+        debug_assert!(
+            slices.iter().map(|it| it.len()).sum::<usize>() == self.len(),
+            "the slices are the whole content"
+        );
         slices
     }
 

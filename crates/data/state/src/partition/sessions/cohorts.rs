@@ -113,6 +113,12 @@ impl Cohorts {
     }
 
     pub(super) fn attach(&mut self, stream: NodeIncarnation, session: Attached) {
+        debug_assert!(
+            self.by_stream
+                .values()
+                .all(|it| !it.attached.contains(&session)),
+            "a session is attached through one node"
+        );
         self.by_stream
             .entry(stream)
             .or_default()
@@ -122,6 +128,10 @@ impl Cohorts {
 
     pub(super) fn detach(&mut self, stream: NodeIncarnation, session: Attached) {
         if let Some(cohort) = self.by_stream.get_mut(&stream) {
+            debug_assert!(
+                cohort.attached.contains(&session),
+                "the holder lists each of its sessions"
+            );
             cohort.attached.remove(&session);
             if cohort.attached.is_empty() && cohort.floors.is_empty() {
                 self.by_stream.remove(&stream);
@@ -149,6 +159,10 @@ impl Cohorts {
 
     /// Removes an incarnation, after all its sessions are detached.
     pub(super) fn end(&mut self, stream: NodeIncarnation, changed: &mut Changed) {
+        debug_assert!(
+            self.held_by(stream).next().is_none(),
+            "an incarnation ends after its sessions are detached"
+        );
         if self.by_stream.remove(&stream).is_some() {
             changed.insert(key(stream));
         }

@@ -71,6 +71,10 @@ impl Cooldowns {
         self.by_end.insert((ends_at, Arc::clone(&client)));
         self.by_client
             .insert(client, Cooldown { ends_at, has_more });
+        debug_assert!(
+            self.by_end.len() == self.by_client.len(),
+            "a client has one cooldown"
+        );
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {

@@ -47,6 +47,10 @@ impl Sessions {
         let oldest = new.iter().map(|it| it.position).min().unwrap_or_default();
         let is_bound = |it: &Inflight| it.position >= oldest && bound.contains(&it.delivery());
         let session = self.table.at_mut(number);
+        debug_assert!(
+            session.is_persistent,
+            "only a persistent session stores deliveries"
+        );
         let mut inflight = session.take_inflight();
         // A reused identifier was free, so its earlier message is done and must not be redelivered with another one.
         let is_replaced = |it: &Inflight| {

@@ -80,6 +80,10 @@ impl Effects {
 
     /// Reports the end of a persistent session to all `partitions`.
     pub(super) fn release(&mut self, session: &Session, partitions: u16, changed: &mut Changed) {
+        debug_assert!(
+            session.is_persistent,
+            "no partition has state of another session"
+        );
         let bytes = (session.client.len() + 32) * usize::from(partitions);
         self.outbox_space
             .add(session.owner.as_deref(), bytes, changed);

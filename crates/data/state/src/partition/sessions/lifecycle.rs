@@ -132,6 +132,10 @@ impl Sessions {
             (None, Some(owner)) => self.owners.count(owner),
             _ => 0,
         };
+        debug_assert!(
+            session.attachment.is_none(),
+            "a session has at most one connection"
+        );
         session.report_loss(new.epoch);
         session.attachment = Some(Box::new(Attachment {
             epoch: new.epoch,
@@ -366,6 +370,10 @@ impl Sessions {
             let Some(number) = self.timers.pop() else {
                 break;
             };
+            debug_assert!(
+                self.table.at(number).attachment.is_none(),
+                "an attached session has no timer"
+            );
             if self.effects.is_full_for(self.table.at(number)) {
                 // A later session may belong to a light user.
                 deferred.push(number);
@@ -402,6 +410,7 @@ impl Sessions {
         changed: &mut Changed,
     ) {
         let session = self.table.at_mut(number);
+        debug_assert!(session.attachment.is_some(), "a connection ends once");
         self.effects.record_event(session, kind);
         let attachment = session.attachment.as_mut();
         let (displaced, previous) =
@@ -480,6 +489,10 @@ impl Sessions {
         self.timers.unset(self.table.at(number));
         self.inflight.remove(&number);
         let mut session = self.table.remove(number);
+        debug_assert!(
+            session.attachment.is_none(),
+            "a session is detached before it ends"
+        );
         changed.insert(key(&session.client));
         if let Some(owner) = &session.owner {
             self.owners.count_out(owner, number);
@@ -496,6 +509,10 @@ impl Sessions {
         }
         if session.is_persistent {
             self.stored -= 1;
+            debug_assert!(
+                self.stored <= self.table.len(),
+                "only existing sessions count as persistent"
+            );
             self.effects.release(&session, self.partitions, changed);
         }
     }

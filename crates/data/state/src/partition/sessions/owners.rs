@@ -120,6 +120,10 @@ impl Owners {
         if !session.is_persistent {
             self.transient.insert((address(name), number));
         } else if let Some(counts) = self.counts.get_mut(name) {
+            debug_assert!(
+                !self.persistent.contains(&(address(name), number)),
+                "a session is linked once"
+            );
             self.persistent.insert((address(name), number));
             let before = u64::from(counts.persistent);
             self.amounts.replace(before, before + 1);
@@ -160,9 +164,17 @@ impl Owners {
                 self.amounts.replace(before, before - 1);
                 counts.persistent -= 1;
             } else {
+                debug_assert!(
+                    self.transient.contains(&(address(name), number)),
+                    "each owned session is in one index"
+                );
                 self.transient.remove(&(address(name), number));
             }
             counts.all -= 1;
+            debug_assert!(
+                counts.persistent <= counts.all,
+                "persistent sessions count among all"
+            );
             if counts.all == 0 && counts.memory == 0 {
                 self.counts.remove(name);
             }

@@ -43,6 +43,10 @@ impl<T: Copy> Sorted<T> {
             self.lasts.push(item);
             return self.chunks.push(vec![item]);
         };
+        debug_assert!(
+            (1..CHUNK_MAX).contains(&chunk.len()),
+            "a chunk is neither empty nor due to be split"
+        );
         if chunk.len() == chunk.capacity() {
             chunk.reserve_exact(GROWTH);
         }
@@ -75,6 +79,10 @@ impl<T: Copy> Sorted<T> {
 
     /// The chunk and the offset of the first item that is not before the sought one, or else the end of the last chunk.
     fn seek(&self, is_before: impl Fn(T) -> bool) -> (usize, usize) {
+        debug_assert!(
+            self.lasts.len() == self.chunks.len(),
+            "each chunk has a last item"
+        );
         let number = self
             .lasts
             .partition_point(|it| is_before(*it))

@@ -99,6 +99,14 @@ impl Table {
                 u32::try_from(self.slots.len() - 1).expect("fewer than 2^32 sessions")
             }
         };
+        debug_assert!(
+            self.slots[number as usize].is_none(),
+            "a free number has no session"
+        );
+        debug_assert!(
+            self.checksums.len() == self.slots.len(),
+            "each slot has a checksum"
+        );
         self.touch(number);
         self.checksums[number as usize] = crc32fast::hash(&super::key(&session.client));
         self.ordered
@@ -131,6 +139,10 @@ impl Table {
     /// Takes a slot that may have changed, and returns its previous and its current charge.
     pub(super) fn pop_touched(&mut self) -> Option<(Charge, Charge)> {
         let (number, old) = self.touched.pop()?;
+        debug_assert!(
+            self.is_touched[number as usize],
+            "a slot is weighed once for all its changes"
+        );
         self.is_touched[number as usize] = false;
         if self.touched.is_empty() {
             self.touched.shrink_to(TOUCHED_CAPACITY);

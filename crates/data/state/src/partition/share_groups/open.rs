@@ -100,6 +100,10 @@ impl OpenMessages {
             changed.insert(row::open_key(self.group, position));
         } else {
             self.unstored -= 1;
+            debug_assert!(
+                self.unstored <= self.messages.len(),
+                "only open messages count as unstored"
+            );
         }
         Some(open)
     }
@@ -129,6 +133,12 @@ impl OpenMessages {
             changed.insert(row::open_key(self.group, position));
             self.stored_upto = position;
         }
+        debug_assert!(
+            self.messages
+                .last_key_value()
+                .is_none_or(|(last, _)| *last <= self.stored_upto),
+            "every row now counts as stored"
+        );
         self.unstored = 0;
     }
 }
