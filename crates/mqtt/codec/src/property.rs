@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::error::Fault;
 use crate::reader::Reader;
 use crate::sink::{Measure, Sink};
-use crate::{QoS, Text, UserProperties};
+use crate::{QoS, ReasonCode, Text, UserProperties};
 
 /// A property's identifier (table 2-4).
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -94,7 +94,7 @@ impl<'a> PropertyReader<'a> {
     pub(crate) fn user_property(&mut self, into: &mut UserProperties) -> Result<(), Fault> {
         if self.user_properties == self.values.limits.user_properties_max {
             return Err(Fault::new(
-                crate::ReasonCode::QuotaExceeded,
+                ReasonCode::QuotaExceeded,
                 "2.2.2.2",
                 "more user properties than the limit",
             ));
@@ -193,6 +193,23 @@ pub(crate) fn block_bytes<P: Properties>(properties: Option<&P>, detail: Detail)
     }
     // Errors are ignored here, because measuring the whole packet finds them again.
     measure.bytes()
+}
+
+/// Writes the end of an acknowledgement or a DISCONNECT. It omits an empty block, and then also the
+/// Reason Code of success.
+pub(crate) fn put_reason_and_block<P: Properties, S: Sink>(
+    reason: ReasonCode,
+    properties: Option<&P>,
+    detail: Detail,
+    sink: &mut S,
+) {
+    let has_properties = block_bytes(properties, detail) > 0;
+    if has_properties || reason != ReasonCode::Success {
+        sink.u8(reason.into());
+    }
+    if has_properties {
+        put_block(properties, detail, sink);
+    }
 }
 
 /// Writes a block with its length.

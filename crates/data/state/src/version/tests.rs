@@ -445,6 +445,29 @@ fn control_commands() -> Vec<ControlCommand> {
     ]
 }
 
+/// Checks that the commands are written as the lines of `pinned`, and read back.
+fn check_pinned(commands: Vec<PartitionCommand>, pinned: &str) {
+    let mut lines = Vec::new();
+    for command in commands {
+        let bytes = command.encode();
+        assert_eq!(PartitionCommand::decode(&bytes), Ok(command));
+        lines.push(hex("partition", &bytes));
+    }
+    if std::env::var_os("MAGPIE_PRINT").is_some() {
+        lines.iter().for_each(|line| println!("{line}"));
+    }
+    assert_eq!(lines, pinned.lines().collect::<Vec<_>>());
+}
+
+/// Checks that each of the commands alone raises a new partition to `version`.
+fn check_raise(commands: Vec<PartitionCommand>, version: Version) {
+    for command in commands {
+        let mut state = PartitionState::default();
+        state.apply(1, &command.encode());
+        assert_eq!(state.version(), version, "{command:?}");
+    }
+}
+
 fn hex(kind: &str, bytes: &[u8]) -> String {
     use std::fmt::Write as _;
     let mut line = format!("{kind} ");

@@ -3,8 +3,8 @@
 use crate::encoder::Body;
 use crate::error::Fault;
 use crate::property::{
-    Detail, MISPLACED, Properties, PropertyId, PropertyReader, PutProperty, block_bytes, boxed,
-    put_block,
+    Detail, MISPLACED, Properties, PropertyId, PropertyReader, PutProperty, boxed,
+    put_reason_and_block,
 };
 use crate::reader::Reader;
 use crate::sink::Sink;
@@ -50,16 +50,8 @@ impl Disconnect {
 
 impl Body for Disconnect {
     fn put<S: Sink>(&self, version: ProtocolVersion, detail: Detail, sink: &mut S) {
-        if !version.has_properties() {
-            return;
-        }
-        let properties = self.properties.as_deref();
-        let has_properties = block_bytes(properties, detail) > 0;
-        if has_properties || self.reason != ReasonCode::Success {
-            sink.u8(self.reason.into());
-        }
-        if has_properties {
-            put_block(properties, detail, sink);
+        if version.has_properties() {
+            put_reason_and_block(self.reason, self.properties.as_deref(), detail, sink);
         }
     }
 }

@@ -56,25 +56,10 @@ fn commands() -> Vec<PartitionCommand> {
 /// To print the file: `MAGPIE_PRINT=1 cargo test -p magpie-state what_version_3_writes_for_order`.
 #[test]
 fn what_version_3_writes_for_order_is_read_and_written_as_ever() {
-    let lines: Vec<_> = commands()
-        .into_iter()
-        .map(|command| {
-            let bytes = command.encode();
-            assert_eq!(PartitionCommand::decode(&bytes), Ok(command));
-            hex("partition", &bytes)
-        })
-        .collect();
-    if std::env::var_os("MAGPIE_PRINT").is_some() {
-        lines.iter().for_each(|line| println!("{line}"));
-    }
-    assert_eq!(lines, THIRD.lines().collect::<Vec<_>>());
+    check_pinned(commands(), THIRD);
 }
 
 #[test]
 fn each_of_them_brings_a_state_to_version_3() {
-    for command in commands() {
-        let mut state = PartitionState::default();
-        state.apply(1, &command.encode());
-        assert_eq!(state.version(), Version(3), "{command:?}");
-    }
+    check_raise(commands(), Version(3));
 }
