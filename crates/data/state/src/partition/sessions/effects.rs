@@ -26,7 +26,8 @@ pub(in super::super) enum Effect {
     Publish(Box<[u8]>),
     /// Makes all partitions release the state of this session, and of the client's earlier ones.
     Release { client: ClientId, session: Epoch },
-    /// A persistent session of this user has ended. If it was the last one, the user's partition receives a removal.
+    /// A persistent session of this user has ended. If it was the last one, the user's partition
+    /// receives a removal.
     Disowned(Arc<str>),
     /// Records a presence event, which is published later.
     Presence { client: ClientId, event: Event },

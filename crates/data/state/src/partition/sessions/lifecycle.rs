@@ -330,7 +330,7 @@ impl Sessions {
         for (_, number) in held {
             let session = self.table.at_mut(number);
             changed.insert(key(&session.client));
-            // The cohort's time ends with the cohort.
+            // The cohort is about to be removed, so the session keeps the time of its last report.
             session.last_seen_ms = self.cohorts.last_seen_ms(session).unwrap_or(0);
             self.disconnect(number, CloseKind::Unclean, EventKind::NodeLost, changed);
         }

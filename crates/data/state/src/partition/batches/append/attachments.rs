@@ -109,7 +109,8 @@ fn attach(
     let changed = &mut state.changed;
     let attaching = match state.sessions.attach(new, &state.limits, headroom, changed) {
         Ok(attaching) => attaching,
-        // The missing entry in `attached` lets the sender distinguish a full partition from a takeover.
+        // The missing entry in `attached` lets the sender distinguish a full partition from a
+        // takeover.
         Err(AttachError::Full) => return outcome.refused.push(ordinal),
         Err(AttachError::MemoryFull) => {
             return outcome.rejected.push((ordinal, Rejection::MemoryFull));
