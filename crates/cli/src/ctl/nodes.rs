@@ -125,10 +125,10 @@ mod tests {
         });
         let mut node: Node = serde_json::from_value(member).expect("a valid node");
         assert_eq!(state_with_cause(&node), "up");
-        node.slow = Some("disk".into());
+        node.status.slow = Some("disk".into());
         assert_eq!(state_with_cause(&node), "slow (disk)");
-        node.set_aside = true;
-        node.reachable = false;
+        node.status.set_aside = true;
+        node.status.reachable = false;
         assert_eq!(state_with_cause(&node), "set aside (disk)");
     }
 }

@@ -139,7 +139,7 @@ fn text(status: &Status) -> String {
             &group.committed.saturating_sub(group.applied),
             &to_serve,
             &voters.join(","),
-            &match group.compared.as_ref().map(|compared| compared.equal) {
+            &match group.compared.map(|compared| compared.equal) {
                 Some(false) => "DIFFERS",
                 _ if is_copying => "copying",
                 Some(true) => "equal",

@@ -59,7 +59,8 @@ impl ControlPlane {
                     .of(member.id)
                     .and_then(|relay| Some(state.members().get(&relay)?.name.clone())),
                 broken_link: peers.with_contacts(|it| it.fault(member.id, Instant::now())),
-                slow: slow.get(&member.id).copied(),
+                slow: slow.get(&member.id).map(ToString::to_string),
+                slowness: slow.get(&member.id).copied(),
                 set_aside: set_aside == Some(member.id),
                 draining: set_aside != Some(member.id)
                     && match member.id == self.node.id() {

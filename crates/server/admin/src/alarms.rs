@@ -396,6 +396,7 @@ mod tests {
             broken_link: None,
             draining: false,
             slow: None,
+            slowness: None,
             set_aside: false,
             incarnation: String::new(),
             cluster_addr: String::new(),
@@ -513,7 +514,7 @@ mod tests {
         assert_eq!(of_slow_node(member, &mut gathered), None);
         assert_eq!(gathered.answers[0].1.len(), 5);
 
-        member.slow = Some(Slowness::Network);
+        member.slowness = Some(Slowness::Network);
         let alarm = of_slow_node(member, &mut gathered).expect("it is slow");
         assert_eq!(alarm.severity, Severity::Critical);
         assert!(alarm.text.contains("needs three nodes in service"));
@@ -547,7 +548,7 @@ mod tests {
             relayed("node3", "node10"),
         ]);
         let mut member = status().members.remove(0);
-        member.slow = Some(Slowness::Network);
+        member.slowness = Some(Slowness::Network);
         assert!(of_slow_node(&member, &mut gathered).is_some());
         let left = gathered.answers.iter().flat_map(|(_, alarms)| alarms);
         let left = Vec::from_iter(left.map(|it| it.subject.as_deref()));
@@ -574,7 +575,7 @@ mod tests {
     #[test]
     fn a_crash_loop_has_its_own_kind() {
         let mut member = status().members.remove(0);
-        member.slow = Some(Slowness::Crashes);
+        member.slowness = Some(Slowness::Crashes);
         for (set_aside, severity) in [(false, Severity::Critical), (true, Severity::Warning)] {
             member.set_aside = set_aside;
             let alarm = of_slow_node(&member, &mut Gathered::from_iter([])).expect("it crashes");

@@ -1,4 +1,6 @@
 //! Load statistics, which nodes exchange in ping replies for operators to see. Placement and routing do not use them.
+//!
+//! The HTTP API serializes [`Load`], whose doc comments are part of the OpenAPI document.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,6 +10,8 @@ use magpie_state::control::MemberState;
 use magpie_state::partition::PartitionState;
 use magpie_task::OpaqueArc;
 use parking_lot::Mutex;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use super::Members;
 use crate::group::ControlGroup;
@@ -17,29 +21,31 @@ use crate::this_node::ThisNode;
 /// Older load reports are ignored.
 const OLD_AFTER: Duration = Duration::from_secs(10);
 
-/// The load of one node. Message and byte counts are totals since it started.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+/// The load of a node. Messages are counted since it started.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Load {
-    /// Seconds since the node started.
+    /// Seconds since it started.
     pub uptime_s: u64,
-    /// Clients that are attached to the node now.
+    /// Connected clients.
     pub clients: u64,
-    /// Subscriptions of the attached clients.
+    /// The subscriptions of those clients.
     pub subscriptions: u64,
     /// PUBLISH packets from clients.
     pub messages_received: u64,
-    /// Payload bytes of the received messages.
-    pub bytes_received: u64,
     /// PUBLISH packets to clients.
     pub messages_sent: u64,
-    /// Payload bytes of the sent messages.
-    pub bytes_sent: u64,
     /// Dropped deliveries.
     pub messages_dropped: u64,
-    /// Offline sessions, in the partitions that the node leads.
+    /// Offline sessions in the partitions that it leads.
     pub sessions_waiting: u64,
-    /// Retained messages, in the partitions that the node leads.
+    /// Retained messages in the partitions that it leads.
     pub retained: u64,
+    /// Payload bytes of the received messages.
+    #[serde(skip)]
+    pub bytes_received: u64,
+    /// Payload bytes of the sent messages.
+    #[serde(skip)]
+    pub bytes_sent: u64,
 }
 
 /// The load that a member last reported.

@@ -1,6 +1,8 @@
 //! Status reports for operators, and the errors that stop a node or prevent its start.
 //!
-//! The control plane fills in the reports and the HTTP API serializes them, so their field names are a public interface.
+//! The control plane fills in the reports. The HTTP API serializes those that derive `JsonSchema`,
+//! so their field names are a public interface, and their doc comments are its OpenAPI document.
+//! A new field needs `serde(skip)`, or `serde(default)` for the nodes of the previous release.
 
 pub mod fatal_switch;
 mod replica_memory;
@@ -10,12 +12,13 @@ pub use replica_memory::ReplicaMemory;
 use std::collections::BTreeMap;
 
 use magpie_state::Version;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::interface::group_ids::name_of;
 
 /// One node's view of the cluster.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone)]
 pub struct Status {
     /// The cluster's id, once the cluster is formed.
     pub cluster_id: Option<String>,
@@ -50,7 +53,7 @@ pub struct Status {
 }
 
 /// How many more nodes may fail before a Raft group loses its majority.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Margin {
     /// That number. It is also 0 if a group has lost its majority already.
     pub failures: u32,
@@ -61,7 +64,7 @@ pub struct Margin {
 }
 
 /// A zone, and the Raft groups that would have no majority without it.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone)]
 pub struct ZoneStatus {
     /// The name that its nodes report.
     pub name: String,
@@ -84,7 +87,7 @@ pub enum SecretMatch {
 }
 
 /// Recent calls that failed because of the cluster secret, apart from those that [`MemberStatus::cluster_secret`] reports.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SecretRefusals {
     /// The seeds that refuse this node.
     pub seeds: Vec<String>,
@@ -92,14 +95,14 @@ pub struct SecretRefusals {
     pub callers: Vec<String>,
 }
 
-/// A seed that is not a member of this node's cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// A seed that belongs to another cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ForeignSeed {
     /// `HOST:PORT`, as in the list of seeds.
     pub seed: String,
     /// The name of the node at that address.
     pub node_name: String,
-    /// The cluster that it belongs to.
+    /// The id of its cluster.
     pub cluster_id: String,
     /// Whether that cluster has this cluster's id, because one of them began with a copy of a data directory.
     #[serde(default)]
@@ -133,20 +136,22 @@ impl ForeignSeed {
     }
 }
 
-/// Counters of the node-wide log since the process started.
-#[derive(Debug, Clone, Default, Serialize)]
+/// Statistics of the log since the process started.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Log")]
 pub struct LogStatus {
-    /// A cumulative histogram of sync durations: upper bound in seconds and count, in ascending order.
+    /// A cumulative histogram: pairs of seconds, ascending, and the number of fsyncs that took at most that long.
+    #[schemars(with = "Vec<[f64; 2]>")]
     pub fsyncs_within_s: Vec<(f64, u64)>,
-    /// How often the log was synced to disk, for all groups together.
+    /// The number of fsyncs.
     pub fsyncs: u64,
-    /// The total duration of those syncs, in seconds.
+    /// Their total duration in seconds.
     pub fsyncs_s: f64,
-    /// Bytes written for all groups together.
+    /// Bytes written.
     pub written_bytes: u64,
     /// Segment files in use.
     pub segments: u64,
-    /// `ok`, `soft` (publishes are refused) or `hard` (not ready).
+    /// The free disk space: `ok`, `soft` (publishes are refused) or `hard` (the node is not ready).
     pub space: String,
 }
 
@@ -171,54 +176,63 @@ impl LogStatus {
     }
 }
 
-/// A member, as the reporting node sees it.
-#[derive(Debug, Clone, Serialize)]
+/// A member of the cluster, as the responding node sees it.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct MemberStatus {
-    /// The node's id, as 16 hexadecimal digits.
+    /// The id, as 16 hexadecimal digits.
     pub id: String,
-    /// The node's name.
+    /// The name.
     pub name: String,
     /// `up` or `down`, as the control group has recorded it.
     pub state: String,
-    /// Whether it answered a recent ping from the reporting node. Unlike `state`, this needs no quorum to change.
+    /// Whether it has responded recently. Unlike `state`, this changes without a quorum too.
     pub reachable: bool,
+    /// Whether it is draining or stopping, and so accepts no clients. Its `state` stays `up`.
+    pub draining: bool,
+    /// Why it is much slower than the others: `disk`, `network`, `cpu`, or `crashes` in a crash loop; null if it is not.
+    pub slow: Option<String>,
+    /// Whether the cluster has taken it out of service because it is slow. It returns by itself.
+    pub set_aside: bool,
+    /// Identifies the current run of its process.
+    pub incarnation: String,
+    /// `HOST:PORT` for other nodes.
+    pub cluster_addr: String,
+    /// `HOST:PORT` for MQTT clients.
+    pub mqtt_addr: String,
+    /// `HOST:PORT` of this API.
+    pub http_addr: String,
+    /// Its rack or availability zone; null if it has none.
+    pub zone: Option<String>,
+    /// Whether it is a voter of the control group.
+    pub voter: bool,
+    /// Whether it is the responding node.
+    // Always present, but a Go client does not compile if a field of this name is required.
+    #[schemars(default, skip_serializing_if = "std::ops::Not::not")]
+    pub this: bool,
+    /// The release that it last reported; null if it has not responded since this node started.
+    pub version: Option<String>,
+    /// The newest data format that it supports; null likewise.
+    pub newest_format: Option<u32>,
+    /// How its cluster secrets compare with the responding node's: `same` (the first secrets are equal), `different` (the two depend on a second
+    /// secret) or `refused` (they have none in common); null if there was no contact in the last seconds.
+    #[schemars(with = "Option<String>")]
+    pub cluster_secret: Option<SecretMatch>,
+    /// Whether it has a second cluster secret; null if that is unknown.
+    pub has_second_secret: Option<bool>,
     /// The name of the node through which the reporting node reaches it, during a partial network partition.
+    #[serde(skip)]
     pub relay: Option<String>,
     /// The fault of the link with it, if no route avoids that.
+    #[serde(skip)]
     pub broken_link: Option<BrokenLink>,
-    /// Whether it is reachable, and has reported that it is draining or stopping.
-    pub draining: bool,
-    /// The part of it that is much slower than on the other nodes, or was when it was set aside.
-    pub slow: Option<magpie_state::control::Slowness>,
-    /// Whether the cluster has taken it out of service because it is slow or keeps crashing.
-    pub set_aside: bool,
-    /// Its current incarnation, which changes with every start.
-    pub incarnation: String,
-    /// `HOST:PORT` at which other nodes connect to it.
-    pub cluster_addr: String,
-    /// `HOST:PORT` of the MQTT listener.
-    pub mqtt_addr: String,
-    /// `HOST:PORT` of the HTTP API.
-    pub http_addr: String,
-    /// The zone that it last reported.
-    pub zone: Option<String>,
-    /// Whether it votes in the control group.
-    pub voter: bool,
-    /// Whether it is the reporting node.
-    pub this: bool,
-    /// The release that it last reported; `None` if it has not responded since this node started.
-    pub version: Option<String>,
-    /// The newest data format that it can read; `None` if it has not responded since this node started.
-    pub newest_format: Option<u32>,
-    /// How its secrets compare with the reporting node's; `None` if there was no contact in the last seconds.
-    pub cluster_secret: Option<SecretMatch>,
-    /// Whether it has a second cluster secret; `None` if that is unknown.
-    pub has_second_secret: Option<bool>,
+    /// The cause that `slow` names. That field is text, so that a reader accepts the causes of
+    /// later releases.
+    #[serde(skip)]
+    pub slowness: Option<magpie_state::control::Slowness>,
 }
 
 /// How the link between the reporting node and a running member fails.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BrokenLink {
     /// The reporting node cannot call the member, whose calls arrive.
     Outgoing,
@@ -228,27 +242,28 @@ pub enum BrokenLink {
     LargePackets,
 }
 
-/// The cluster's data format, and what blocks the upgrade to a newer one.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+/// The state of the upgrade of the data format.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Upgrade {
-    /// The format that the cluster writes now.
+    /// The data format that the cluster writes.
     pub format: u32,
-    /// The target format; `None` if no node supports a newer one.
+    /// A newer format that some node supports; null if there is none.
     pub to: Option<u32>,
-    /// Whether the upgrade is prepared: data directories refuse older releases, and the upgrade completes as soon as `waits_for` is empty.
+    /// Whether the upgrade is prepared: older releases cannot start on the data of the nodes that have confirmed it.
     pub prepared: bool,
     /// The nodes that block the upgrade.
     pub waits_for: Vec<UpgradeBlocker>,
 }
 
-/// A node that blocks the upgrade of the data format.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+/// A node that blocks an upgrade.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "BlockingNode")]
 pub struct UpgradeBlocker {
-    /// The node's id, as 16 hexadecimal digits.
+    /// The id of the node.
     pub id: String,
-    /// The node's name.
+    /// The name of the node.
     pub name: String,
-    /// The reason, as the rest of a sentence that begins with the node's name.
+    /// The reason, phrased to follow the name.
     pub why: String,
 }
 
@@ -258,75 +273,80 @@ impl std::fmt::Display for UpgradeBlocker {
     }
 }
 
-/// One Raft group as this node's replica sees it.
-#[derive(Debug, Clone, Serialize)]
+/// A Raft group, as this node's replica sees it.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Group")]
 pub struct GroupStatus {
     /// `control`, or the number of the partition.
     pub group: String,
-    /// The latest Raft term that this replica has seen.
+    /// The Raft term.
     pub term: u64,
-    /// Leader's node id, if one is known.
+    /// The node id of the leader, if one is known.
     pub leader: Option<String>,
-    /// Whether a leader with a quorum was confirmed recently. Without one, `leader` may still name the last leader.
+    /// Whether a leader with a quorum has responded recently. If not, `leader` may still name the last leader.
     pub has_quorum: bool,
-    /// Whether this node leads.
+    /// Whether this node is the leader.
     pub leading: bool,
-    /// Node ids of the voters.
+    /// The node ids of the voters.
     pub voters: Vec<String>,
-    /// The index of the last entry in the local log.
+    /// The index of the last entry in this replica's log.
     pub last_log: u64,
-    /// The highest index known to be committed.
+    /// The commit index.
     pub committed: u64,
-    /// The highest index applied on this node.
+    /// The index that this replica has applied.
     pub applied: u64,
+    /// The index up to which messages were passed to this node's subscribers; partitions only.
+    pub tail: Option<u64>,
+    /// The contents of this replica; partitions only.
+    pub holds: Option<PartitionContents>,
+    /// The result of the last comparison with the other replicas; partitions only.
+    pub compared: Option<ConsistencyCheck>,
     /// Bytes of the log that are held for a member that is absent or behind.
     #[serde(skip)]
     pub log_held_bytes: u64,
-    /// The index up to which messages were delivered to this node's subscribers (partitions only).
-    pub tail: Option<u64>,
-    /// The contents of this replica (partitions only).
-    pub holds: Option<PartitionContents>,
-    /// The result of the last consistency check (partitions only).
-    pub compared: Option<ConsistencyCheck>,
 }
 
-/// The result of comparing a replica with the other replicas of its partition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+/// The result of a consistency check between the replicas of a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ReplicaComparison")]
 pub struct ConsistencyCheck {
     /// The log index at which they were compared.
     pub index: u64,
-    /// Whether this replica matches the majority.
+    /// Whether this replica agrees with the majority.
     pub equal: bool,
 }
 
-/// Counts of a partition's state, apart from queued messages.
-#[derive(Debug, Clone, Serialize)]
+/// The contents of a replica of a partition, besides the messages in its log.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct PartitionContents {
     /// Sessions with a connection.
     pub sessions_attached: usize,
     /// Offline sessions.
     pub sessions_detached: usize,
-    /// The limit on persistent sessions; `None` until the leader has set it.
+    /// The partition's share of `cluster.sessions_max`; null until its leader has set it.
     pub sessions_max: Option<u64>,
-    /// Entries dropped from session rows because a row had more than any correct node writes.
+    /// Entries of session state that were not stored because they exceeded a safety limit. This should be 0.
     pub entries_cut: u64,
-    /// How many topics have a retained message.
+    /// Retained messages.
     pub retained: usize,
-    /// Bytes of the retained records.
+    /// The stored size of the retained messages.
     pub retained_bytes: u64,
-    /// Messages that were not retained because a limit was reached, since the replica started.
+    /// Messages that were not retained because of a limit, since the replica started.
     pub retained_not_kept: u64,
-    /// Memberships of the partition's users.
-    pub memberships: usize,
-    /// Remembered idempotency keys.
+    /// Stored idempotency keys.
     pub keys: usize,
-    /// Bytes of outbox records that other partitions have not accepted yet.
-    pub outbox_bytes: u64,
-    /// Outbox batches that other partitions have not accepted yet.
+    /// Batches of wills, events and session ends that other partitions have not committed yet.
     pub outbox: usize,
+    /// The size of those batches.
+    pub outbox_bytes: u64,
+    /// Memberships of the partition's users.
+    #[serde(skip)]
+    pub memberships: usize,
     /// The used part of `outbox_bytes_max`.
+    #[serde(skip)]
     pub outbox_used: f64,
     /// For each cluster-wide limit, by the name of its setting: the used part of this partition's share.
+    #[serde(skip)]
     pub limits_used: Vec<(&'static str, f64)>,
     /// The replica's estimated memory. [`of`](Self::of) leaves out the index.
     #[serde(skip)]

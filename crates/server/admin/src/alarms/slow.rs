@@ -13,7 +13,7 @@ pub(crate) fn of_slow_node(
     member: &MemberStatus,
     gathered: &mut Gathered<Vec<Alarm>>,
 ) -> Option<Alarm> {
-    let (cause, remedy) = match member.slow {
+    let (cause, remedy) = match member.slowness {
         Some(Slowness::Disk) => ("has a slow or hung disk", "its volume and I/O limits"),
         Some(Slowness::Network) => ("has a slow network", "its links to the other nodes"),
         Some(Slowness::Cpu) => ("gets too little CPU", "its cpu limit and its host's load"),
@@ -35,7 +35,7 @@ pub(crate) fn of_slow_node(
             }
         });
     }
-    let is_crashing = member.slow == Some(Slowness::Crashes);
+    let is_crashing = member.slowness == Some(Slowness::Crashes);
     let (severity, effect) = if member.set_aside {
         (Severity::Warning, "is set aside until it recovers")
     } else if is_crashing {

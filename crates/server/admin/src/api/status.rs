@@ -8,7 +8,7 @@ use axum::Json;
 use axum::extract::State;
 use magpie_access::Scope::Read;
 use magpie_broker::{Node, Totals};
-use magpie_cluster::{ForeignSeed, GroupStatus, Readiness};
+use magpie_cluster::{ForeignSeed, GroupStatus, LogStatus, Readiness};
 use serde::{Deserialize, Serialize};
 
 use super::nodes;
@@ -72,7 +72,7 @@ pub struct Status {
     /// All members, including this node and those that are down.
     pub members: Vec<nodes::Node>,
     /// The Raft groups that have a replica on this node.
-    pub groups: Vec<Group>,
+    pub groups: Vec<GroupStatus>,
     /// Entries in the routing table for direct messages.
     pub routes: usize,
     /// When the newest stored backup of the cluster began, in milliseconds since the Unix epoch; null if none is recorded.
@@ -80,9 +80,8 @@ pub struct Status {
     /// The memory of this node against its limit; null if it has none.
     pub memory: Option<MemoryUse>,
     /// The log on this node's disk.
-    pub log: Log,
+    pub log: LogStatus,
     /// Seeds of this node that belong to another cluster. Any entry means that the cluster is split.
-    #[cfg_attr(test, schemars(with = "Vec<schema::ForeignSeed>"))]
     pub foreign_seeds: Vec<ForeignSeed>,
     /// How many more nodes may fail before some Raft group loses its majority. It is 0 if one has lost it, and null until the cluster is formed.
     #[serde(default)]
@@ -119,92 +118,6 @@ pub struct WebSocket {
     pub tls: bool,
 }
 
-/// A Raft group, as this node's replica sees it.
-#[derive(Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct Group {
-    /// `control`, or the number of the partition.
-    pub group: String,
-    /// The Raft term.
-    pub term: u64,
-    /// The node id of the leader, if one is known.
-    pub leader: Option<String>,
-    /// Whether a leader with a quorum has responded recently. If not, `leader` may still name the last leader.
-    pub has_quorum: bool,
-    /// Whether this node is the leader.
-    pub leading: bool,
-    /// The node ids of the voters.
-    pub voters: Vec<String>,
-    /// The index of the last entry in this replica's log.
-    pub last_log: u64,
-    /// The commit index.
-    pub committed: u64,
-    /// The index that this replica has applied.
-    pub applied: u64,
-    /// The index up to which messages were passed to this node's subscribers; partitions only.
-    pub tail: Option<u64>,
-    /// The contents of this replica; partitions only.
-    pub holds: Option<PartitionContents>,
-    /// The result of the last comparison with the other replicas; partitions only.
-    pub compared: Option<Comparison>,
-}
-
-/// The contents of a replica of a partition, besides the messages in its log.
-#[derive(Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct PartitionContents {
-    /// Sessions with a connection.
-    pub sessions_attached: usize,
-    /// Offline sessions.
-    pub sessions_detached: usize,
-    /// The partition's share of `cluster.sessions_max`; null until its leader has set it.
-    pub sessions_max: Option<u64>,
-    /// Entries of session state that were not stored because they exceeded a safety limit. This should be 0.
-    pub entries_cut: u64,
-    /// Retained messages.
-    pub retained: usize,
-    /// The stored size of the retained messages.
-    pub retained_bytes: u64,
-    /// Messages that were not retained because of a limit, since the replica started.
-    pub retained_not_kept: u64,
-    /// Stored idempotency keys.
-    pub keys: usize,
-    /// Batches of wills, events and session ends that other partitions have not committed yet.
-    pub outbox: usize,
-    /// The size of those batches.
-    pub outbox_bytes: u64,
-}
-
-/// The result of a consistency check between the replicas of a partition.
-#[derive(Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[cfg_attr(test, schemars(rename = "ReplicaComparison"))]
-pub struct Comparison {
-    /// The log index at which they were compared.
-    pub index: u64,
-    /// Whether this replica agrees with the majority.
-    pub equal: bool,
-}
-
-/// Statistics of the log since the process started.
-#[derive(Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct Log {
-    /// A cumulative histogram: pairs of seconds, ascending, and the number of fsyncs that took at most that long.
-    #[cfg_attr(test, schemars(with = "Vec<[f64; 2]>"))]
-    pub fsyncs_within_s: Vec<(f64, u64)>,
-    /// The number of fsyncs.
-    pub fsyncs: u64,
-    /// Their total duration in seconds.
-    pub fsyncs_s: f64,
-    /// Bytes written.
-    pub written_bytes: u64,
-    /// Segment files in use.
-    pub segments: u64,
-    /// The free disk space: `ok`, `soft` (publishes are refused) or `hard` (the node is not ready).
-    pub space: String,
-}
-
 async fn show(
     State(state): State<SharedState>,
     Query(targets): Query<Targets>,
@@ -232,7 +145,7 @@ impl Status {
         self.last_backup_ms = self.last_backup_ms.max(other.last_backup_ms);
         if let Some(member) = self.members.iter_mut().find(|it| it.id == other.node_id) {
             // This is newer than its last ping.
-            member.draining = other.draining;
+            member.status.draining = other.draining;
         }
         self.groups.extend(other.groups);
         // The control group has no number, and comes first.
@@ -242,7 +155,7 @@ impl Status {
         });
         self.groups.dedup_by(|dropped, kept| {
             let is_same = dropped.group == kept.group;
-            if is_same && dropped.compared.as_ref().is_some_and(|it| !it.equal) {
+            if is_same && dropped.compared.is_some_and(|it| !it.equal) {
                 kept.compared = dropped.compared.take();
             }
             is_same
@@ -297,18 +210,11 @@ fn of_this_node(state: &state::State) -> Result<Status, ApiError> {
         node_id: status.node_id,
         node_name: status.node_name,
         members: nodes::with_loads(cluster, status.members),
-        groups: status.groups.into_iter().map(Group::from).collect(),
+        groups: status.groups,
         routes: status.routes,
         last_backup_ms: cluster.backups.status().last_ms,
         memory: MemoryUse::of(state),
-        log: Log {
-            fsyncs_within_s: status.log.fsyncs_within_s,
-            fsyncs: status.log.fsyncs,
-            fsyncs_s: status.log.fsyncs_s,
-            written_bytes: status.log.written_bytes,
-            segments: status.log.segments,
-            space: status.log.space,
-        },
+        log: status.log,
         foreign_seeds: status.foreign_seeds,
         failures_tolerated: status.margin.as_ref().map(|it| it.failures),
         weakest_groups: weakest.collect(),
@@ -321,39 +227,6 @@ fn of_this_node(state: &state::State) -> Result<Status, ApiError> {
     })
 }
 
-impl From<GroupStatus> for Group {
-    fn from(group: GroupStatus) -> Self {
-        Self {
-            group: group.group,
-            term: group.term,
-            leader: group.leader,
-            has_quorum: group.has_quorum,
-            leading: group.leading,
-            voters: group.voters,
-            last_log: group.last_log,
-            committed: group.committed,
-            applied: group.applied,
-            tail: group.tail,
-            holds: group.holds.map(|holds| PartitionContents {
-                sessions_attached: holds.sessions_attached,
-                sessions_detached: holds.sessions_detached,
-                sessions_max: holds.sessions_max,
-                entries_cut: holds.entries_cut,
-                retained: holds.retained,
-                retained_bytes: holds.retained_bytes,
-                retained_not_kept: holds.retained_not_kept,
-                keys: holds.keys,
-                outbox: holds.outbox,
-                outbox_bytes: holds.outbox_bytes,
-            }),
-            compared: group.compared.map(|compared| Comparison {
-                index: compared.index,
-                equal: compared.equal,
-            }),
-        }
-    }
-}
-
 fn websocket(state: &state::State, tls: bool) -> Option<WebSocket> {
     let node = state.node().ok()?;
     let address = node.websocket_address(tls)?;
@@ -362,21 +235,4 @@ fn websocket(state: &state::State, tls: bool) -> Option<WebSocket> {
         path: node.config().websocket.path.clone(),
         tls,
     })
-}
-
-#[cfg(test)]
-mod schema {
-    /// A seed that belongs to another cluster.
-    #[derive(schemars::JsonSchema)]
-    #[expect(dead_code, reason = "the schema of `magpie_cluster::ForeignSeed`")]
-    pub(super) struct ForeignSeed {
-        /// `HOST:PORT`, as in the list of seeds.
-        seed: String,
-        /// The name of the node at that address.
-        node_name: String,
-        /// The id of its cluster.
-        cluster_id: String,
-        /// Whether that cluster has this cluster's id, because one of them began with a copy of a data directory.
-        is_copy: bool,
-    }
 }

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::State;
 use magpie_access::Scope::{Admin, Read};
-use serde::{Deserialize, Serialize};
+pub use magpie_cluster::Upgrade;
 
 use crate::error::ApiError;
 use crate::route::Route;
@@ -30,67 +30,16 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// The state of the upgrade of the data format.
-#[derive(Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct Upgrade {
-    /// The data format that the cluster writes.
-    pub format: u32,
-    /// A newer format that some node supports; null if there is none.
-    pub to: Option<u32>,
-    /// Whether the upgrade is prepared: older releases cannot start on the data of the nodes that have confirmed it.
-    pub prepared: bool,
-    /// The nodes that block the upgrade.
-    pub waits_for: Vec<BlockingNode>,
-}
-
-/// A node that blocks an upgrade.
-#[derive(Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct BlockingNode {
-    /// The id of the node.
-    pub id: String,
-    /// The name of the node.
-    pub name: String,
-    /// The reason, phrased to follow the name.
-    pub why: String,
-}
-
 async fn show(State(state): State<SharedState>) -> Result<Json<Upgrade>, ApiError> {
-    Ok(Json(
-        state.member_cluster()?.formats.upgrade_status().into(),
-    ))
+    Ok(Json(state.member_cluster()?.formats.upgrade_status()))
 }
 
 async fn begin(State(state): State<SharedState>) -> Result<Json<Upgrade>, ApiError> {
-    Ok(Json(
-        state.member_cluster()?.formats.upgrade().await?.into(),
-    ))
+    Ok(Json(state.member_cluster()?.formats.upgrade().await?))
 }
 
 async fn cancel(State(state): State<SharedState>) -> Result<Json<Upgrade>, ApiError> {
     Ok(Json(
-        state
-            .member_cluster()?
-            .formats
-            .cancel_upgrade()
-            .await?
-            .into(),
+        state.member_cluster()?.formats.cancel_upgrade().await?,
     ))
-}
-
-impl From<magpie_cluster::Upgrade> for Upgrade {
-    fn from(upgrade: magpie_cluster::Upgrade) -> Self {
-        let waits_for = upgrade.waits_for.into_iter().map(|node| BlockingNode {
-            id: node.id,
-            name: node.name,
-            why: node.why,
-        });
-        Self {
-            format: upgrade.format,
-            to: upgrade.to,
-            prepared: upgrade.prepared,
-            waits_for: waits_for.collect(),
-        }
-    }
 }

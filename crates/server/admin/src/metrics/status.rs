@@ -79,7 +79,7 @@ fn report_slowness(status: &Status) {
             // Members may share a name, and a healthy one must not reset the value.
             metrics::MEMBER_SLOW
                 .with(member.name.clone(), cause.to_string())
-                .increment(f64::from(member.slow == Some(cause)));
+                .increment(f64::from(member.slowness == Some(cause)));
         }
     }
     let is_set_aside = status.members.iter().any(|it| it.this && it.set_aside);
