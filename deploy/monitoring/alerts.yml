@@ -87,47 +87,6 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot compact its store, which keeps growing. Check the node's log"
-      - alert: MagpieMessagesLost
-        expr: >-
-          sum by (job, partition) (increase(magpie_messages_lost_total{limit="room"}[10m])) > 0
-          or sum by (job, partition) (magpie_messages_lost_total{limit="room"} unless magpie_messages_lost_total offset 10m) > 0
-        labels: {severity: critical}
-        annotations:
-          summary: "Partition {{ $labels.partition }} dropped queued messages. Raise cluster.message_hold_bytes"
-      - alert: MagpieMessagesDamaged
-        expr: >-
-          sum by (job, partition) (increase(magpie_messages_lost_total{limit="damage"}[1h])) > 0
-          or sum by (job, partition) (magpie_messages_lost_total{limit="damage"} unless magpie_messages_lost_total offset 10m) > 0
-        labels: {severity: critical}
-        annotations:
-          summary: "Partition {{ $labels.partition }} lost queued messages: no replica had an intact copy. Check the disks"
-      - alert: MagpieFilesDeleted
-        expr: increase(magpie_files_deleted_total[1h]) > 0
-        labels: {severity: critical}
-        annotations:
-          summary: "A program deletes or replaces files of {{ $labels.instance }}. Stop it; the node's log names the files"
-      - alert: MagpieFilesUnsaved
-        expr: increase(magpie_files_unsaved_total[5m]) > 0
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.instance }} cannot save a missing file. Keep it running, take a backup, and read its log"
-      - alert: MagpieHistoryLost
-        expr: increase(magpie_history_losses_total[1h]) > 0
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.instance }} has lost history: no replica had an intact copy. Its log names the rules"
-      - alert: MagpieHistoryNotWritten
-        expr: increase(magpie_history_write_errors_total[2m]) > 0
-        for: 3m
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.instance }} cannot write history, so its Raft log grows. Check its log and its disk"
-      - alert: MagpieReplicaRolledBack
-        # The counter rises before the first scrape, which increase() would miss.
-        expr: magpie_replicas_rolled_back_total > 0 unless magpie_replicas_rolled_back_total offset 1h == magpie_replicas_rolled_back_total
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.instance }} had lost acknowledged writes, and copies them again. Find out whether a volume snapshot was restored, or its disk ignores fsync"
 
       # Investigate within a day.
       - alert: MagpiePayloadFileDamaged
@@ -150,26 +109,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A partition of {{ $labels.job }} has used {{ $value | humanizePercentage }} of its share of memory. Run magpie ctl alarms to see what takes it"
-      - alert: MagpieMemoryRefusals
-        expr: sum by (job) (increase(magpie_memory_refusals_total[10m])) > 0
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }} refuses to store more for lack of memory. Remove data, raise memory_max, or add nodes"
       - alert: MagpieHistoryNotRepaired
         expr: max by (job, instance) (magpie_history_repair_stalled_seconds) > 120
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot copy missing history from another replica. Start the nodes that are down, and check its free disk space"
-      - alert: MagpieHistoryOverBudget
-        expr: sum by (job) (increase(magpie_history_budget_drops_total[1h])) > 0
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }} drops history before the end of its retention period. Run magpie ctl history list, and raise the rule's budget"
-      - alert: MagpieQos0Overflow
-        expr: increase(magpie_qos0_dropped_total{reason="overflow"}[10m]) > 0
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }} does not store some QoS 0 messages for history and sinks. Look for a slow partition or a user who floods it, or raise cluster.qos0_buffer_bytes"
       - alert: MagpieUnderReplicated
         expr: max by (job) (magpie_partitions_under_replicated) > 0
         for: 5m
@@ -276,13 +220,6 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} lags by {{ $value }} log entries, which delays delivery to its subscribers"
-      - alert: MagpieSessionMessagesLost
-        expr: >-
-          sum by (job) (increase(magpie_session_messages_lost_total[10m])) > 0
-          or sum by (job) (magpie_session_messages_lost_total unless magpie_session_messages_lost_total offset 10m) > 0
-        labels: {severity: warning}
-        annotations:
-          summary: "Sessions lost queued messages to cluster.session_bytes_max or another limit. Run magpie ctl sessions show CLIENT for the count"
       - alert: MagpieShareMemberStalled
         expr: magpie_share_stalled_members > 0
         for: 2m
@@ -299,24 +236,6 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} keeps disconnecting MQTT 3 clients that resend a message over a limit. Run magpie ctl alarms to list the clients, topics and limits"
-      - alert: MagpieConnectionsRefused
-        expr: >-
-          sum by (job, instance) (rate(magpie_connections_refused_total{reason="connection_limit"}[5m])) > 0
-          or sum by (job, instance) (rate(magpie_accept_errors_total[5m])) > 0
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }} refuses connections: it has reached max_connections or the open-file limit"
-      # Logins may be rare. The longer windows catch repeated failures, but not a single one.
-      - alert: MagpieAuthServiceUnreachable
-        expr: >-
-          sum by (job) (rate(magpie_auth_http_errors_total[5m])) > 0
-          or sum by (job) (increase(magpie_auth_http_errors_total[15m]) > 0 and increase(magpie_auth_http_errors_total[15m] offset 15m) > 0)
-          or sum by (job) (increase(magpie_auth_jwks_errors_total[25m]) > 1.5 unless on (job, instance) magpie_reload_failed{setting="auth.jwks"} == 0)
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "The HTTP authenticator or the JWKS endpoint is unreachable or returns invalid responses"
       - alert: MagpieAccessOutdated
         expr: max by (job) (magpie_access_revision) - min by (job) (magpie_access_revision) > 0
         for: 1m
@@ -358,11 +277,6 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} could not reload {{ $labels.setting }} and still uses its previous value. Its log has the cause"
-      - alert: MagpiePublishCheckFailing
-        expr: increase(magpie_publish_checks_total{result="failed"}[5m]) > 0
-        labels: {severity: critical}
-        annotations:
-          summary: "The service of publish_check gives {{ $labels.instance }} no valid answer for some messages. The node's log has the cause"
       - alert: MagpieSettingsDiffer
         expr: >-
           min by (job) (magpie_settings_digest) != max by (job) (magpie_settings_digest)
@@ -389,11 +303,6 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Sink {{ $labels.sink }} is more than 5 minutes behind, or has used half of its budget"
-      - alert: MagpieSinkDeadLetters
-        expr: sum by (job, sink) (increase(magpie_sink_dead_letters_total[10m])) > 0
-        labels: {severity: warning}
-        annotations:
-          summary: "The receiver of sink {{ $labels.sink }} rejects messages. Read its dead-letter topic"
       # The default limit suits daily backups. For another schedule, record job:magpie:backup_max_age_seconds with the cluster's job.
       - alert: MagpieBackupOld
         expr: >-
@@ -424,11 +333,6 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} awaits history from a backup, and receives none. Run magpie ctl restore-history"
-      - alert: MagpieHistoryDamaged
-        expr: increase(magpie_history_damaged_files_total[1h]) > 0
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }} has found damaged history files, and copies them from another replica. Check its disk"
       - alert: MagpieGroupsExposed
         expr: max by (job) (magpie_groups_exposed) > 0
         labels: {severity: critical}
@@ -439,6 +343,102 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "An API key of {{ $labels.job }} expires soon. Find it with magpie ctl alarms, and replace it"
+
+      # Generated from crates/server/admin/src/alarms/counters.rs, from here to the end of the file.
+      - alert: MagpiePublishCheckFailing
+        expr: increase(magpie_publish_checks_total{result="failed"}[5m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The service of publish_check gives {{ $labels.instance }} no valid answer for some messages. The node's log has the cause"
+      - alert: MagpieMessagesLost
+        expr: >-
+          sum by (job, partition) (increase(magpie_messages_lost_total{limit="room"}[10m])) > 0
+          or sum by (job, partition) (magpie_messages_lost_total{limit="room"} unless magpie_messages_lost_total offset 10m) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Partition {{ $labels.partition }} dropped queued messages. Raise cluster.message_hold_bytes"
+      - alert: MagpieMessagesDamaged
+        expr: >-
+          sum by (job, partition) (increase(magpie_messages_lost_total{limit="damage"}[1h])) > 0
+          or sum by (job, partition) (magpie_messages_lost_total{limit="damage"} unless magpie_messages_lost_total offset 10m) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Partition {{ $labels.partition }} lost queued messages: no replica had an intact copy. Check the disks"
+      - alert: MagpieReplicaRolledBack
+        expr: magpie_replicas_rolled_back_total > 0 unless magpie_replicas_rolled_back_total offset 1h == magpie_replicas_rolled_back_total
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} had lost acknowledged writes, and copies them again. Find out whether a volume snapshot was restored, or its disk ignores fsync"
+      - alert: MagpieHistoryLost
+        expr: increase(magpie_history_losses_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has lost history: no replica had an intact copy. Its log names the rules"
+      - alert: MagpieHistoryDamaged
+        expr: increase(magpie_history_damaged_files_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged history files, and copies them from another replica. Check its disk"
+      - alert: MagpieHistoryNotWritten
+        expr: increase(magpie_history_write_errors_total[2m]) > 0
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write history, so its Raft log grows. Check its log and its disk"
+      - alert: MagpieFilesDeleted
+        expr: increase(magpie_files_deleted_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A program deletes or replaces files of {{ $labels.instance }}. Stop it; the node's log names the files"
+      - alert: MagpieFilesUnsaved
+        expr: increase(magpie_files_unsaved_total[5m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot save a missing file. Keep it running, take a backup, and read its log"
+      - alert: MagpieHistoryOverBudget
+        expr: sum by (job) (increase(magpie_history_budget_drops_total[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} drops history before the end of its retention period. Run magpie ctl history list, and raise the rule's budget"
+      - alert: MagpieQos0Overflow
+        expr: increase(magpie_qos0_dropped_total{reason="overflow"}[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not store some QoS 0 messages for history and sinks. Look for a slow partition or a user who floods it, or raise cluster.qos0_buffer_bytes"
+      - alert: MagpieSessionMessagesLost
+        expr: >-
+          sum by (job) (increase(magpie_session_messages_lost_total[10m])) > 0
+          or sum by (job) (magpie_session_messages_lost_total unless magpie_session_messages_lost_total offset 10m) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Sessions lost queued messages to cluster.session_bytes_max or another limit. Run magpie ctl sessions show CLIENT for the count"
+      - alert: MagpieSinkDeadLetters
+        expr: sum by (job, sink) (increase(magpie_sink_dead_letters_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The receiver of sink {{ $labels.sink }} rejects messages. Read its dead-letter topic"
+      - alert: MagpieConnectionsRefused
+        expr: >-
+          sum by (job, instance) (rate(magpie_connections_refused_total{reason="connection_limit"}[5m])) > 0
+          or sum by (job, instance) (rate(magpie_accept_errors_total[5m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses connections: it has reached max_connections or the open-file limit"
+      - alert: MagpieMemoryRefusals
+        expr: sum by (job) (increase(magpie_memory_refusals_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} refuses to store more for lack of memory. Remove data, raise memory_max, or add nodes"
+      - alert: MagpieAuthServiceUnreachable
+        expr: >-
+          sum by (job) (rate(magpie_auth_http_errors_total[5m])) > 0
+          or sum by (job) (increase(magpie_auth_http_errors_total[15m]) > 0 and increase(magpie_auth_http_errors_total[15m] offset 15m) > 0)
+          or sum by (job) (increase(magpie_auth_jwks_errors_total[25m]) > 1.5 unless on (job, instance) magpie_reload_failed{setting="auth.jwks"} == 0)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The HTTP authenticator or the JWKS endpoint is unreachable or returns invalid responses"
       - alert: MagpieAuditGap
         expr: magpie_audit_lost_total > 0
         labels: {severity: warning}

@@ -15,6 +15,7 @@
 
 mod description;
 mod metric;
+mod readable;
 
 mod access;
 mod chats;
@@ -25,10 +26,11 @@ mod messages;
 mod node;
 mod sessions;
 
-pub use metrics::{Counter, Gauge, Histogram, with_local_recorder};
+pub use metrics::{Counter, Gauge, Histogram, set_global_recorder, with_local_recorder};
 
 pub use description::{Description, Kind, Label};
 pub use metric::{Handle, Metric};
+pub use readable::Readable;
 
 /// Exports the metrics of these modules and lists them, so that none can be recorded without being described.
 macro_rules! export {

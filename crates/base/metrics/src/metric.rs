@@ -9,7 +9,7 @@ use metrics::{
 use crate::description::Description;
 
 /// Recorders require this, but ours ignores it.
-static METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, None);
+pub(crate) static METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, None);
 
 /// A metric with `LABELS` labels, whose series have handles of type `H`.
 ///

@@ -3,19 +3,18 @@
 //! `docs/reference/alarms.md` lists their kinds beside the rules of `deploy/monitoring/alerts.yml`.
 //! A counter raises an alarm if it has risen in the last ten minutes.
 
-use std::collections::VecDeque;
 use std::time::{Duration, UNIX_EPOCH};
 
 use magpie_access::ApiKey;
 use magpie_broker::Resender;
 use magpie_cluster::{ForeignSeed, GroupStatus, Healing, Readiness, Status};
 use magpie_state::ClientId;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 mod ceiling;
 mod certificates;
 mod counters;
+mod counts;
 mod healing;
 mod history;
 mod kind;
@@ -32,8 +31,7 @@ mod zones;
 
 pub(crate) use ceiling::{of_lowered_offer, of_unfit_replicas};
 pub(crate) use certificates::of_client_cas;
-pub(crate) use counters::Counts;
-use counters::RISING;
+pub(crate) use counts::{Counts, Watched};
 pub(crate) use healing::lacking;
 pub(crate) use history::of_history;
 pub(crate) use kind::Kind;
@@ -46,14 +44,10 @@ pub(crate) use sinks::{missing_source, of_sinks};
 pub(crate) use slow::of_slow_node;
 pub(crate) use time::of_time;
 
-/// Minutes over which a counter is looked at.
-const MINUTES: usize = 10;
 /// Log entries that a node may be behind.
 const BEHIND_MAX: u64 = 10_000;
 /// An alarm names at most this many clients.
 const NAMED_MAX: usize = 5;
-/// Seconds for which the repair of history may fail, as it does while another replica restarts.
-const HISTORY_STALLED_S_MAX: u64 = 120;
 const DAY_S: u64 = 86_400;
 
 /// How urgent an alarm is.
@@ -110,30 +104,6 @@ impl Alarm {
     fn with_subject(mut self, subject: &str) -> Self {
         self.subject = Some(subject.to_owned());
         self
-    }
-}
-
-/// The values of the counters in the last minutes.
-#[derive(Default)]
-pub(crate) struct Watched(Mutex<VecDeque<Counts>>);
-
-impl Watched {
-    /// Once a minute.
-    pub(crate) fn record(&self, counts: Counts) {
-        let mut kept = self.0.lock();
-        kept.push_back(counts);
-        while kept.len() > MINUTES {
-            kept.pop_front();
-        }
-    }
-
-    /// The counts of ten minutes ago; of a younger process, those at its start.
-    fn before(&self) -> Counts {
-        let kept = self.0.lock();
-        match kept.front() {
-            Some(counts) if kept.len() == MINUTES => counts.clone(),
-            _ => Counts::default(),
-        }
     }
 }
 
@@ -202,55 +172,7 @@ pub(crate) fn of_node(
         );
         raise(Kind::ReplicasDiffer, Severity::Critical, &what);
     }
-    let before = watched.before();
-    for (at, rising) in RISING.iter().enumerate() {
-        let more = now.risen(&before, at);
-        if more > 0 {
-            let what = format!("{more} {}", rising.text);
-            raise(rising.kind.clone(), rising.severity, &what);
-        }
-    }
-    for setting in &now.failed_reloads {
-        let what = match &**setting {
-            "sso.issuer" => "cannot load the keys of the provider of single sign-on, and retries every minute: its log has the cause".to_owned(),
-            _ => format!(
-            "could not reload {setting}, and still uses its previous value: its log has the cause. Correct the file or URL, then run magpie ctl reload on this node"
-        )};
-        raise(Kind::ReloadFailed, Severity::Warning, &what);
-    }
-    if now.history_stalled_s > HISTORY_STALLED_S_MAX {
-        let what = "lacks a part of the history and cannot copy it from another replica: start the nodes that are down, and check that this node has free \
-                    disk space. If files are missing from history/, put them back and restart the \
-                    node, or run magpie ctl give-up-files";
-        raise(Kind::HistoryNotRepaired, Severity::Warning, what);
-    }
-    if now.damaged_files > 0 {
-        let what = "has queued messages that it cannot read, and is waiting for intact copies: start the nodes that are down, put back \
-                    the files of payloads/ that its log names, and check its disk. If they are \
-                    lost, remove those nodes, and run magpie ctl give-up-files";
-        // Without another replica, the sessions wait for the operator.
-        let mut partitions = status.groups.iter().filter(|it| it.holds.is_some());
-        let severity = if partitions.any(|it| it.voters.len() == 1) {
-            Severity::Critical
-        } else {
-            Severity::Warning
-        };
-        raise(Kind::PayloadFileDamaged, severity, what);
-    }
-    // Every replica counts these, so only the leader reports them.
-    let led = status.groups.iter().filter(|group| group.leading);
-    let not_retained = led.map(|group| now.not_retained(&before, &group.group));
-    match not_retained.sum() {
-        0_u64 => {}
-        count => {
-            let what = format!(
-                "{count} messages were not retained, because retained_max or retained_bytes_max is reached, or memory is short: raise the limit, or delete retained messages"
-            );
-            raise(Kind::MessagesNotRetained, Severity::Warning, &what);
-        }
-    }
-    let dated = now.dated.iter();
-    alarms.extend(dated.filter_map(|(file, ends_s)| file.alarm(&status.node_name, *ends_s, now_s)));
+    alarms.extend(now.alarms(&watched.before(), status, now_s));
     alarms
 }
 
@@ -380,10 +302,13 @@ mod tests {
         DownMember, LogStatus, MemberStatus, Obstacle, PartitionContents, QueryError, Rebuild,
         SecretRefusals, Unplaced, ZoneStatus,
     };
+    use magpie_metrics as metrics;
     use magpie_state::control::Slowness;
     use magpie_state::{NodeId, PartitionId};
 
+    use super::counts::MINUTES;
     use super::*;
+    use crate::Metrics;
     use crate::peer_query::Gathered;
 
     fn status() -> Status {
@@ -451,7 +376,7 @@ mod tests {
     fn check(
         status: &Status,
         watched: &Watched,
-        metrics: &str,
+        metrics: &Metrics,
         expected: &[(Severity, &str, &str)],
     ) {
         let counts = Counts::of(metrics, &status.groups);
@@ -475,8 +400,13 @@ mod tests {
 
     #[test]
     fn nothing_is_wrong_with_a_healthy_cluster() {
-        let healthy = "# HELP magpie_messages_dropped_total Deliveries\nmagpie_messages_dropped_total{reason=\"expired\"} 9\n\
-                       magpie_tls_certificate_expires_seconds 0\nmagpie_audit_lost_total 0\n";
+        let healthy = &Metrics::of(|| {
+            metrics::MESSAGES_DROPPED_TOTAL
+                .with("expired", "0")
+                .increment(9);
+            metrics::TLS_CERTIFICATE_EXPIRES_SECONDS.set(0);
+            metrics::AUDIT_LOST_TOTAL.increment(0);
+        });
         check(&status(), &Watched::default(), healthy, &[]);
     }
 
@@ -588,14 +518,14 @@ mod tests {
         let mut status = status();
         status.under_replicated = vec![0, 3];
         let expected = [(Severity::Warning, "", "Partitions 0, 3 have fewer replicas")];
-        check(&status, &Watched::default(), "", &expected);
+        check(&status, &Watched::default(), &Metrics::unused(), &expected);
         status.missing_history = [("node1".into(), vec![1]), ("node2".into(), vec![3])].into();
         let expected = [(
             Severity::Warning,
             "",
             "history is still being copied to node2.",
         )];
-        check(&status, &Watched::default(), "", &expected);
+        check(&status, &Watched::default(), &Metrics::unused(), &expected);
     }
 
     #[test]
@@ -642,7 +572,7 @@ mod tests {
         let mut status = status();
         status.members[1].state = "down".into();
         let at_risk = [(Severity::Critical, "node2", "one more failure may stop")];
-        check(&status, &Watched::default(), "", &at_risk);
+        check(&status, &Watched::default(), &Metrics::unused(), &at_risk);
         status.groups[1].leader = None;
         status.groups[0].applied = 0;
         status.groups[0].committed = 20_000;
@@ -653,7 +583,7 @@ mod tests {
             (Severity::Critical, "node1", "disk"),
             (Severity::Warning, "node1", "20000 log entries behind"),
         ];
-        check(&status, &Watched::default(), "", &expected);
+        check(&status, &Watched::default(), &Metrics::unused(), &expected);
     }
 
     #[test]
@@ -665,7 +595,7 @@ mod tests {
             (Severity::Critical, "node2", "does not answer"),
             (Severity::Critical, "", "The control group has no leader"),
         ];
-        check(&status, &Watched::default(), "", &expected);
+        check(&status, &Watched::default(), &Metrics::unused(), &expected);
     }
 
     #[test]
@@ -678,7 +608,7 @@ mod tests {
             cluster_id: "7".into(),
         });
         let expected = [(Severity::Critical, "node1", "stray:7883")];
-        check(&status, &Watched::default(), "", &expected);
+        check(&status, &Watched::default(), &Metrics::unused(), &expected);
     }
 
     #[test]
@@ -692,11 +622,11 @@ mod tests {
         });
         let expect = |status: &Status, node, text| {
             let expected = [(Severity::Warning, node, text)];
-            check(status, &Watched::default(), "", &expected);
+            check(status, &Watched::default(), &Metrics::unused(), &expected);
         };
         expect(&status, "node2", "has no zone");
         status.members[1].zone = Some("a".into());
-        check(&status, &Watched::default(), "", &[]);
+        check(&status, &Watched::default(), &Metrics::unused(), &[]);
         status.zones[0].stops_partitions = vec![2, 5];
         expect(&status, "", "zone a would stop partitions 2, 5: unless");
         status.zones[0].stops_partitions = (0..8).collect();
@@ -706,8 +636,8 @@ mod tests {
 
     #[test]
     fn a_counter_is_an_alarm_for_ten_minutes() {
-        let lost = |count| {
-            format!("magpie_messages_lost_total{{limit=\"room\",partition=\"1\"}} {count}\n")
+        let lost = |limit: &'static str| {
+            Metrics::of(|| metrics::MESSAGES_LOST_TOTAL.with("1", limit).increment(4))
         };
         let watched = Watched::default();
         let expected = [(
@@ -715,25 +645,23 @@ mod tests {
             "node1",
             "4 queued messages were dropped",
         )];
-        check(&status(), &watched, &lost(4), &expected);
+        check(&status(), &watched, &lost("room"), &expected);
         for _ in 0..9 {
-            watched.record(Counts::of(&lost(4), &[]));
+            watched.record(Counts::of(&lost("room"), &[]));
         }
-        check(&status(), &watched, &lost(4), &expected);
-        watched.record(Counts::of(&lost(4), &[]));
-        check(&status(), &watched, &lost(4), &[]);
+        check(&status(), &watched, &lost("room"), &expected);
+        watched.record(Counts::of(&lost("room"), &[]));
+        check(&status(), &watched, &lost("room"), &[]);
         // That of the operator's own limits is none.
-        check(
-            &status(),
-            &watched,
-            "magpie_messages_lost_total{limit=\"age\"} 9\n",
-            &[],
-        );
+        check(&status(), &watched, &lost("age"), &[]);
     }
 
     #[test]
     fn a_failed_reload_is_an_alarm_for_as_long_as_it_lasts() {
-        let metrics = "magpie_reload_failed{setting=\"auth.jwks\"} 1\nmagpie_reload_failed{setting=\"tls_key\"} 0\n";
+        let metrics = &Metrics::of(|| {
+            metrics::RELOAD_FAILED.with("auth.jwks").set(1);
+            metrics::RELOAD_FAILED.with("tls_key").set(0);
+        });
         let watched = Watched::default();
         for _ in 0..MINUTES {
             watched.record(Counts::of(metrics, &[]));
@@ -744,13 +672,19 @@ mod tests {
 
     #[test]
     fn history_that_is_lost_cut_unwritten_or_unrepaired_is_an_alarm() {
-        let stalled = |seconds| {
-            let name = "magpie_history_repair_stalled_seconds";
-            format!("{name}{{partition=\"1\"}} {seconds}\n{name}{{partition=\"2\"}} 100\n")
+        let stall = |seconds: u32| {
+            let gauge = &metrics::HISTORY_REPAIR_STALLED_SECONDS;
+            gauge.with("1").set(seconds);
+            gauge.with("2").set(100);
         };
-        check(&status(), &Watched::default(), &stalled(100), &[]);
-        let metrics = stalled(121)
-            + "magpie_history_losses_total 1\nmagpie_history_write_errors_total 2\nmagpie_history_budget_drops_total 3\n";
+        let briefly = Metrics::of(|| stall(100));
+        check(&status(), &Watched::default(), &briefly, &[]);
+        let metrics = Metrics::of(|| {
+            stall(121);
+            metrics::HISTORY_LOSSES_TOTAL.increment(1);
+            metrics::HISTORY_WRITE_ERRORS_TOTAL.increment(2);
+            metrics::HISTORY_BUDGET_DROPS_TOTAL.increment(3);
+        });
         let expected = [
             (Severity::Critical, "node1", "1 ranges of history were lost"),
             (Severity::Critical, "node1", "2 attempts to write history"),
@@ -772,9 +706,24 @@ mod tests {
             status
         };
         let warning = [(Severity::Warning, "", "share of cluster.keys_max")];
-        check(&used(0.8, true), &Watched::default(), "", &warning);
-        check(&used(0.79, true), &Watched::default(), "", &[]);
-        check(&used(0.8, false), &Watched::default(), "", &[]);
+        check(
+            &used(0.8, true),
+            &Watched::default(),
+            &Metrics::unused(),
+            &warning,
+        );
+        check(
+            &used(0.79, true),
+            &Watched::default(),
+            &Metrics::unused(),
+            &[],
+        );
+        check(
+            &used(0.8, false),
+            &Watched::default(),
+            &Metrics::unused(),
+            &[],
+        );
     }
 
     #[test]
@@ -819,15 +768,15 @@ mod tests {
         let expected = |text| [(Severity::Warning, "node1", text)];
         let watched = Watched::default();
         let five = expected("5 messages were not retained");
-        check(&not_kept(5, true), &watched, "", &five);
-        check(&not_kept(5, false), &watched, "", &[]);
+        check(&not_kept(5, true), &watched, &Metrics::unused(), &five);
+        check(&not_kept(5, false), &watched, &Metrics::unused(), &[]);
         for _ in 0..MINUTES {
-            watched.record(Counts::of("", &not_kept(5, false).groups));
+            watched.record(Counts::of(&Metrics::unused(), &not_kept(5, false).groups));
         }
         // What was counted before it led is no news.
-        check(&not_kept(5, true), &watched, "", &[]);
+        check(&not_kept(5, true), &watched, &Metrics::unused(), &[]);
         let two = expected("2 messages were not retained");
-        check(&not_kept(7, true), &watched, "", &two);
+        check(&not_kept(7, true), &watched, &Metrics::unused(), &two);
     }
 
     #[test]
@@ -836,8 +785,11 @@ mod tests {
             (1_000_000 + 3 * DAY_S, Severity::Warning, "in 3 days"),
             (999_999, Severity::Critical, "has expired"),
         ] {
-            for of in ["", "cluster_"] {
-                let metrics = format!("magpie_{of}tls_certificate_expires_seconds {expires_s}\n");
+            for gauge in [
+                &metrics::TLS_CERTIFICATE_EXPIRES_SECONDS,
+                &metrics::CLUSTER_TLS_CERTIFICATE_EXPIRES_SECONDS,
+            ] {
+                let metrics = Metrics::of(|| gauge.set(expires_s as f64));
                 check(
                     &status(),
                     &Watched::default(),
@@ -846,10 +798,8 @@ mod tests {
                 );
             }
         }
-        let good = format!(
-            "magpie_tls_certificate_expires_seconds {}\n",
-            1_000_000 + 15 * DAY_S
-        );
+        let expires_s = 1_000_000 + 15 * DAY_S;
+        let good = Metrics::of(|| metrics::TLS_CERTIFICATE_EXPIRES_SECONDS.set(expires_s as f64));
         check(&status(), &Watched::default(), &good, &[]);
     }
 }

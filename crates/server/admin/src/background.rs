@@ -47,7 +47,7 @@ pub(crate) async fn sample(state: SharedState) {
         let at_ms = end_of_interval(&state, MINUTE_MS).await;
         let status = state.cluster().map(Cluster::status);
         let groups = status.map(|status| status.groups).unwrap_or_default();
-        let counts = Counts::of(&state.metrics.render(), &groups);
+        let counts = Counts::of(&state.metrics, &groups);
         state.watched.record(counts);
         if let Ok(cluster) = state.formed_cluster() {
             state.traffic.record(at_ms, &cluster.loads.all());

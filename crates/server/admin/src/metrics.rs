@@ -1,8 +1,13 @@
 //! The Prometheus metrics: the recorder for all crates, plus the cluster's status and the process's resource usage at the time of a scrape.
 
+use std::sync::Arc;
+
 use magpie_broker::Latencies;
 use magpie_cluster::{Cluster, Readiness};
-use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
+use magpie_metrics::Readable;
+use metrics_exporter_prometheus::{
+    BuildError, Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder,
+};
 
 mod histogram;
 pub(crate) mod latency;
@@ -24,12 +29,21 @@ const COUNTS: [f64; 10] = [
 
 /// Why metrics cannot be collected.
 #[derive(Debug, thiserror::Error)]
-#[error("metrics cannot be collected: {0}")]
-pub struct MetricsError(#[from] BuildError);
+pub enum MetricsError {
+    /// The buckets of the histograms are not valid.
+    #[error("metrics cannot be collected: {0}")]
+    Buckets(#[from] BuildError),
+    /// The process has a recorder already.
+    #[error("metrics cannot be collected: the process has a recorder already")]
+    Installed,
+}
 
 /// The recorder of this process.
 #[derive(Clone)]
-pub struct Metrics(PrometheusHandle);
+pub struct Metrics {
+    pub(crate) recorded: Arc<Readable<PrometheusRecorder>>,
+    exporter: PrometheusHandle,
+}
 
 impl Metrics {
     /// Becomes the recorder of the process. Must come before anything counts.
@@ -37,18 +51,22 @@ impl Metrics {
     /// # Errors
     /// If there is a recorder already.
     pub fn install() -> Result<Self, MetricsError> {
-        let handle = PrometheusBuilder::new()
+        let builder = PrometheusBuilder::new()
             .set_buckets(&COUNTS)?
-            .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &SECONDS)?
-            .install_recorder()?;
+            .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &SECONDS)?;
+        let this = Self::new(builder.build_recorder());
+        magpie_metrics::set_global_recorder(Arc::clone(&this.recorded))
+            .map_err(|_| MetricsError::Installed)?;
         magpie_metrics::describe();
         magpie_metrics::start_counters();
-        Ok(Self(handle))
+        Ok(this)
     }
 
-    /// The metrics that the crates record, in the text format of Prometheus.
-    pub(crate) fn render(&self) -> String {
-        self.0.render()
+    fn new(exporter: PrometheusRecorder) -> Self {
+        Self {
+            exporter: exporter.handle(),
+            recorded: Arc::new(Readable::new(exporter)),
+        }
     }
 
     /// The body of `/metrics`.
@@ -58,7 +76,8 @@ impl Metrics {
         cluster: Option<&Cluster>,
         latencies: &Latencies,
     ) -> String {
-        self.render()
+        self.recorded.update_exporter();
+        self.exporter.render()
             + &status::text(readiness, cluster)
             + &latency::text(latencies)
             + &process::text()
@@ -66,12 +85,20 @@ impl Metrics {
 
     /// Condenses the histograms.
     pub(crate) fn run_upkeep(&self) {
-        self.0.run_upkeep();
+        self.exporter.run_upkeep();
     }
 
     /// For tests: not installed, so it records nothing.
     #[cfg(test)]
     pub(crate) fn unused() -> Self {
-        Self(PrometheusBuilder::new().build_recorder().handle())
+        Self::new(PrometheusBuilder::new().build_recorder())
+    }
+
+    /// For tests: has only the metrics that `record` records.
+    #[cfg(test)]
+    pub(crate) fn of(record: impl FnOnce()) -> Self {
+        let this = Self::unused();
+        magpie_metrics::with_local_recorder(&this.recorded, record);
+        this
     }
 }

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use magpie_metrics as metrics;
+
 use super::nodes::list;
 use super::settings::outliers;
 use super::{Alarm, DAY_S, Kind, Severity};
+use crate::Metrics;
 
 /// A certificate raises a warning this many days before it expires.
 const CERTIFICATE_DAYS: u64 = 14;
@@ -25,22 +28,34 @@ pub(super) enum Dated {
 }
 
 impl Dated {
-    /// The file whose end is the value of this row of `/metrics`, if there is one.
-    pub(super) fn of_metric(metric: &str, labels: &str) -> Option<Self> {
-        let listener = || labels.split('"').nth(1).map(str::to_owned);
-        if metric == magpie_metrics::TLS_CERTIFICATE_EXPIRES_SECONDS.name() {
-            Some(Self::ServerCertificate)
-        } else if metric == magpie_metrics::CLUSTER_TLS_CERTIFICATE_EXPIRES_SECONDS.name() {
-            Some(Self::ClusterCertificate)
-        } else if metric == magpie_metrics::LISTENER_CERTIFICATE_EXPIRES_SECONDS.name() {
-            listener().map(Self::ListenerCertificate)
-        } else if metric == magpie_metrics::LISTENER_CRL_NEXT_UPDATE_SECONDS.name() {
-            listener().map(Self::RevocationList)
-        } else if metric == magpie_metrics::LISTENER_CLIENT_CA_EXPIRES_SECONDS.name() {
-            listener().map(Self::ClientCa)
-        } else {
-            None
-        }
+    /// The files whose ends the gauges report, each with its end in Unix seconds.
+    pub(super) fn all(metrics: &Metrics) -> Vec<(Self, u64)> {
+        let mut files = Vec::new();
+        let mut add = |gauge: &str, file_of: fn(String) -> Self| {
+            for (listener, ends_s) in metrics.recorded.positive(gauge) {
+                files.push((file_of(listener), ends_s));
+            }
+        };
+        add(metrics::TLS_CERTIFICATE_EXPIRES_SECONDS.name(), |_| {
+            Self::ServerCertificate
+        });
+        add(
+            metrics::CLUSTER_TLS_CERTIFICATE_EXPIRES_SECONDS.name(),
+            |_| Self::ClusterCertificate,
+        );
+        add(
+            metrics::LISTENER_CERTIFICATE_EXPIRES_SECONDS.name(),
+            Self::ListenerCertificate,
+        );
+        add(
+            metrics::LISTENER_CRL_NEXT_UPDATE_SECONDS.name(),
+            Self::RevocationList,
+        );
+        add(
+            metrics::LISTENER_CLIENT_CA_EXPIRES_SECONDS.name(),
+            Self::ClientCa,
+        );
+        files
     }
 
     /// The alarm about this file, whose validity ends at the Unix time `ends_s`. Its subject is the listener.
@@ -112,22 +127,24 @@ pub(crate) fn of_client_cas(nodes: &[(String, BTreeMap<String, String>)]) -> Vec
 
 #[cfg(test)]
 mod tests {
-    use super::super::Counts;
     use super::*;
 
     #[test]
     fn each_listener_has_its_own_alarms() {
-        let metrics = r#"
-magpie_listener_certificate_expires_seconds{listener="expired"} 99
-magpie_listener_certificate_expires_seconds{listener="soon"} 101
-magpie_listener_certificate_expires_seconds{listener="valid"} 9000000
-magpie_listener_crl_next_update_seconds{listener="outdated"} 99
-magpie_listener_crl_next_update_seconds{listener="current"} 101
-magpie_listener_crl_next_update_seconds{listener="undated"} 0
-magpie_listener_client_ca_expires_seconds{listener="in-89-days"} 7776000
-magpie_listener_client_ca_expires_seconds{listener="in-90-days"} 7776100
-"#;
-        let dated = Counts::of(metrics, &[]).dated.into_iter();
+        let metrics = Metrics::of(|| {
+            let certificate = &metrics::LISTENER_CERTIFICATE_EXPIRES_SECONDS;
+            certificate.with("expired").set(99);
+            certificate.with("soon").set(101);
+            certificate.with("valid").set(9_000_000);
+            let list = &metrics::LISTENER_CRL_NEXT_UPDATE_SECONDS;
+            list.with("outdated").set(99);
+            list.with("current").set(101);
+            list.with("undated").set(0);
+            let ca = &metrics::LISTENER_CLIENT_CA_EXPIRES_SECONDS;
+            ca.with("in-89-days").set(7_776_000);
+            ca.with("in-90-days").set(7_776_100);
+        });
+        let dated = Dated::all(&metrics).into_iter();
         let alarms = dated.filter_map(|(file, ends_s)| file.alarm("node1", ends_s, 100));
         let expected = [
             (Kind::CertificateExpired, "expired"),

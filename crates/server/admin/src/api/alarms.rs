@@ -60,7 +60,7 @@ impl PeerQuery for AlarmsQuery {
             &state.readiness(),
             state.is_draining(),
             &state.watched,
-            &Counts::of(&state.metrics.render(), &status.groups),
+            &Counts::of(&state.metrics, &status.groups),
             now_ms / 1000,
         );
         if state.cluster()?.formats.is_beside_older_release() {
