@@ -27,7 +27,11 @@ const ARROWS: &[(&str, &[&str])] = &[
             "access", "clock", "codec", "config", "dial", "metrics", "tls",
         ],
     ),
-    ("sink", &["clock", "codec", "dial", "failpoint", "tls"]),
+    ("client", &["codec", "framing", "tls"]),
+    (
+        "sink",
+        &["client", "clock", "codec", "dial", "failpoint", "tls"],
+    ),
     ("task", &["failpoint", "platform"]),
     (
         "transport",
@@ -35,7 +39,6 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("router", &["codec"]),
     ("session", &["codec"]),
-    ("client", &["codec", "framing", "tls"]),
     ("state", &["access", "codec", "failpoint", "router"]),
     ("inbox", &["codec", "failpoint", "session", "state"]),
     ("backup", &["history", "state"]),

@@ -3,7 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `target` | validates the destination |
-//! | `connection` | connects, frames packets, and pings |
+//! | `connection` | connects, publishes and pings, on the crate `client`'s connection |
 //! | `message` | rewrites a message for the other broker, and detects loops |
 //! | `pipeline` | keeps as many messages in flight as their order allows |
 //! | `sessions` | finds out whether the broker allows a login several connections |

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::http::uri::Authority;
+use magpie_client::ByteStream;
 use magpie_clock::Clock;
 use magpie_dial::Names;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
 use crate::{Destination, Failure, FailureKind, Invalid, trust};
@@ -16,9 +16,6 @@ use crate::{Destination, Failure, FailureKind, Invalid, trust};
 /// The timeout for connecting, after DNS resolution.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const SERVERS_MAX: usize = 16;
-
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
-impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for S {}
 
 pub(crate) struct Dialer {
     names: Names,
@@ -37,11 +34,11 @@ impl Dialer {
     }
 
     /// Connects to `HOST:PORT`. The caller limits the time of the TLS handshake.
-    pub(crate) async fn connect(&self, address: &str) -> Result<Box<dyn Stream>, Failure> {
+    pub(crate) async fn connect(&self, address: &str) -> Result<Box<dyn ByteStream>, Failure> {
         let connecting = async {
             let socket = self.names.connect(address, CONNECT_TIMEOUT).await?;
             let Some(tls) = &self.tls else {
-                return Ok(Box::new(socket) as Box<dyn Stream>);
+                return Ok(Box::new(socket) as Box<dyn ByteStream>);
             };
             let (host, _) = address.rsplit_once(':').unwrap_or_default();
             let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());

@@ -19,10 +19,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use magpie_codec::{ClusterMark, Message, MessageId, MessageProperties, QoS, Text};
 
+use magpie_client::ByteStream;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
-use crate::stream::Stream;
 use crate::{Destination, Event, Failure, FailureKind, Link, Origin, Sender};
 
 const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
@@ -144,7 +144,7 @@ fn certificate() -> (TlsAcceptor, String) {
     (TlsAcceptor::from(Arc::new(config)), made.cert.pem())
 }
 
-async fn secure(socket: TcpStream, tls: Option<TlsAcceptor>) -> Option<Box<dyn Stream>> {
+async fn secure(socket: TcpStream, tls: Option<TlsAcceptor>) -> Option<Box<dyn ByteStream>> {
     match tls {
         Some(tls) => match tls.accept(socket).into_fallible().await {
             Ok(stream) => Some(Box::new(stream)),

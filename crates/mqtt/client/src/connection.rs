@@ -6,17 +6,27 @@ use std::num::NonZeroU32;
 
 use bytes::{Buf, BytesMut};
 use magpie_codec::{
-    DecodeError, Decoder, EncodeError, Limits, Packet, ProtocolVersion, VARIABLE_INT_MAX, encode,
+    DecodeError, Decoder, EncodeError, Limits, Message, Packet, ProtocolVersion, PublishHeader,
+    VARIABLE_INT_MAX, encode, encode_publish,
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::net::{TcpStream, ToSocketAddrs};
 
-use crate::Error;
+use crate::{ByteStream, Error};
 
-/// Sends and receives raw packets, for protocol tests. It enforces no rules about their order or their identifiers.
+/// Sends and receives raw packets. It enforces no rules about their order or their identifiers.
 pub struct Connection {
     pub(crate) reader: PacketReader,
     pub(crate) writer: PacketWriter,
+}
+
+/// The direction in which [`Connection::transfer`] has moved bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transferred {
+    /// From the peer.
+    Read,
+    /// To the peer.
+    Written,
 }
 
 impl Connection {
@@ -28,13 +38,15 @@ impl Connection {
         Self::tcp(TcpStream::connect(address).await?, version)
     }
 
-    /// Wraps a stream that buffers writes until it is flushed.
-    pub(crate) fn over<S>(stream: S, version: ProtocolVersion) -> Self
-    where
-        S: AsyncRead + AsyncWrite + Send + 'static,
-    {
+    /// Wraps a stream to a server, which may buffer writes until it is flushed. `limits` apply to
+    /// the server's packets.
+    pub fn over(
+        stream: impl ByteStream + 'static,
+        version: ProtocolVersion,
+        limits: Limits,
+    ) -> Self {
         let (read_half, write_half) = split(stream);
-        let decoder = Decoder::client(version, limits());
+        let decoder = Decoder::client(version, limits);
         let mut this = Self::new(
             Box::new(read_half),
             Box::new(write_half),
@@ -74,8 +86,8 @@ impl Connection {
     }
 
     fn new(
-        read_half: Box<dyn AsyncRead + Send + Unpin>,
-        write_half: Box<dyn AsyncWrite + Send + Unpin>,
+        read_half: Box<dyn AsyncRead + Send + Sync + Unpin>,
+        write_half: Box<dyn AsyncWrite + Send + Sync + Unpin>,
         decoder: Decoder,
         version: Option<ProtocolVersion>,
     ) -> Self {
@@ -116,6 +128,19 @@ impl Connection {
         self.writer.queue(packet)
     }
 
+    /// Like [`queue`](Self::queue), for a PUBLISH of a message that the caller keeps.
+    ///
+    /// # Errors
+    /// The packet cannot be encoded.
+    pub fn queue_publish(
+        &mut self,
+        header: &PublishHeader,
+        message: &Message,
+    ) -> Result<(), EncodeError> {
+        let version = self.writer.version.unwrap_or(ProtocolVersion::V5);
+        encode_publish(version, header, message, &mut self.writer.buf)
+    }
+
     /// Sends the queued packets.
     ///
     /// # Errors
@@ -144,6 +169,37 @@ impl Connection {
         self.reader.recv().await
     }
 
+    /// Reads some bytes, or writes some of the queued ones. Reading comes first, because a server
+    /// sends its reason before it closes the connection. This method is cancel safe.
+    ///
+    /// # Errors
+    /// The connection has failed, or the peer has closed it.
+    pub async fn transfer(&mut self) -> io::Result<Transferred> {
+        tokio::select! {
+            biased;
+            read = self.reader.read_some() => match read? {
+                0 => Err(io::ErrorKind::UnexpectedEof.into()),
+                _ => Ok(Transferred::Read),
+            },
+            written = self.writer.write_some(), if self.writer.has_queued() => {
+                written.map(|()| Transferred::Written)
+            }
+        }
+    }
+
+    /// Returns the next packet, if it was read already.
+    ///
+    /// # Errors
+    /// The bytes are not valid MQTT.
+    pub fn buffered(&mut self) -> Result<Option<Packet>, DecodeError> {
+        self.reader.buffered()
+    }
+
+    /// The bytes that were read but not decoded, for a caller that accepts what the decoder refuses.
+    pub const fn undecoded(&mut self) -> &mut BytesMut {
+        &mut self.reader.buf
+    }
+
     /// Closes the sending direction. The peer reads the bytes already sent, and then the end of the stream.
     ///
     /// # Errors
@@ -161,7 +217,7 @@ impl fmt::Debug for Connection {
 
 /// The receiving half.
 pub(crate) struct PacketReader {
-    half: Box<dyn AsyncRead + Send + Unpin>,
+    half: Box<dyn AsyncRead + Send + Sync + Unpin>,
     decoder: Decoder,
     buf: BytesMut,
 }
@@ -172,11 +228,15 @@ impl PacketReader {
             if let Some(packet) = self.buffered()? {
                 return Ok(Some(packet));
             }
-            self.buf.reserve(READ_BYTES);
-            if self.half.read_buf(&mut self.buf).await? == 0 {
+            if self.read_some().await? == 0 {
                 return Ok(None);
             }
         }
+    }
+
+    async fn read_some(&mut self) -> io::Result<usize> {
+        self.buf.reserve(READ_BYTES);
+        self.half.read_buf(&mut self.buf).await
     }
 
     /// The next packet, if it was read already.
@@ -187,8 +247,7 @@ impl PacketReader {
     /// Reads and discards bytes until the connection closes or fails.
     pub(crate) async fn discard_rest(&mut self) {
         self.buf.clear();
-        self.buf.reserve(READ_BYTES);
-        while let Ok(1..) = self.half.read_buf(&mut self.buf).await {
+        while let Ok(1..) = self.read_some().await {
             self.buf.clear();
         }
     }
@@ -196,7 +255,7 @@ impl PacketReader {
 
 /// The sending half. The caller is responsible for bounding its buffer.
 pub(crate) struct PacketWriter {
-    half: Box<dyn AsyncWrite + Send + Unpin>,
+    half: Box<dyn AsyncWrite + Send + Sync + Unpin>,
     /// `None` on a scripted server that has not received CONNECT yet.
     version: Option<ProtocolVersion>,
     /// The other end's Maximum Packet Size.
@@ -245,7 +304,7 @@ impl PacketWriter {
 const READ_BYTES: usize = 16 * 1024;
 
 /// A client receives only what it asked for, so only the protocol's own size limit applies.
-fn limits() -> Limits {
+pub(crate) fn limits() -> Limits {
     const FIXED_HEADER_BYTES_MAX: usize = 5;
     Limits {
         packet_bytes_max: VARIABLE_INT_MAX as usize + FIXED_HEADER_BYTES_MAX,

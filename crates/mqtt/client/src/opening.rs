@@ -6,19 +6,20 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
 
+use crate::connection::limits;
 use crate::websocket::WebSocket;
 use crate::{Connection, Options};
 
 /// The bytes of a network connection, whatever its transport. Writes must be flushed.
-pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait ByteStream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
+impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin> ByteStream for S {}
 
 /// Opens the connection that the options describe. It sends no MQTT packet.
 pub(crate) async fn open(options: &Options) -> io::Result<Connection> {
     if let Some(path) = &options.unix_socket {
         let stream = add_websocket(UnixStream::connect(path).await?, options).await?;
-        return Ok(Connection::over(stream, options.version));
+        return Ok(Connection::over(stream, options.version, limits()));
     }
     let stream = connect(options).await?;
     stream.set_nodelay(true)?;
@@ -26,7 +27,7 @@ pub(crate) async fn open(options: &Options) -> io::Result<Connection> {
         return Connection::tcp(stream, options.version);
     }
     let stream = add_transport(stream, options).await?;
-    Ok(Connection::over(stream, options.version))
+    Ok(Connection::over(stream, options.version, limits()))
 }
 
 /// Performs the handshakes of TLS and WebSocket on a socket, as far as the options ask for them.

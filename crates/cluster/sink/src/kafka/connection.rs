@@ -13,12 +13,13 @@ use kafka_protocol::messages::{
     SaslAuthenticateRequest, SaslHandshakeRequest, TopicName,
 };
 use kafka_protocol::protocol::{Encodable, StrBytes};
+use magpie_client::ByteStream;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::Instant;
 
 use super::response::{self, Metadata, Produced, Reader};
 use super::sasl::Login;
-use crate::stream::{Dialer, Stream, broken};
+use crate::stream::{Dialer, broken};
 use crate::{Failure, FailureKind, Sasl};
 
 // The versions whose responses `response` reads. Kafka has had one of each range since 1.0.
@@ -35,7 +36,7 @@ const RESPONSE_BYTES_MAX: u32 = 32 << 20;
 const IDLE_MAX: Duration = Duration::from_secs(120);
 
 pub(super) struct Connection {
-    stream: Box<dyn Stream>,
+    stream: Box<dyn ByteStream>,
     /// The versions that the broker has of each request.
     versions: Vec<(i16, RangeInclusive<i16>)>,
     correlation_id: i32,

@@ -4,18 +4,16 @@ use std::io;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use futures::FutureExt as _;
+use magpie_client::{ByteStream, Transferred};
 use magpie_codec::{
-    Ack, ConnAck, Connect, ConnectProperties, Decoder, Disconnect, Limits, Message, Packet,
-    PacketId, ProtocolVersion, PublishHeader, QoS, ReasonCode, Text, encode, encode_publish,
-    publish_bytes,
+    Ack, ConnAck, Connect, ConnectProperties, Disconnect, Limits, Message, Packet, PacketId,
+    ProtocolVersion, PublishHeader, QoS, ReasonCode, Text, publish_bytes,
 };
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Target, failure};
-use crate::stream::{Stream, broken};
+use crate::stream::broken;
 use crate::{Failure, FailureKind};
 
 const KEEP_ALIVE_S: u16 = 60;
@@ -23,7 +21,6 @@ const KEEP_ALIVE_S: u16 = 60;
 const WINDOW_DEFAULT: usize = 100;
 /// The largest packet from the broker, which sends only acknowledgements.
 const PACKET_BYTES_MAX: usize = 256 << 10;
-const READ_BYTES: usize = 4096;
 /// The user property by which a MagpieMQ cluster names itself in CONNACK, if CONNECT has `magpie-want: bridge`.
 const CLUSTER_PROPERTY: &str = "magpie-cluster";
 
@@ -31,13 +28,7 @@ pub(super) struct Connection {
     pub(super) terms: Terms,
     /// Whether the broker has accepted a message.
     pub(super) has_delivered: bool,
-    reader: ReadHalf<Box<dyn Stream>>,
-    writer: WriteHalf<Box<dyn Stream>>,
-    decoder: Decoder,
-    unread: BytesMut,
-    unsent: BytesMut,
-    /// TLS keeps written bytes until it is flushed.
-    is_flushed: bool,
+    packets: magpie_client::Connection,
     sent_at: Instant,
     awaits_ping: bool,
     last_id: PacketId,
@@ -67,12 +58,11 @@ pub(super) struct Greeting<'a> {
 impl Connection {
     /// Returns `None` if the broker answers that it does not support the version. A failure comes with whether a property may be its cause.
     pub(super) async fn open(
-        stream: Box<dyn Stream>,
+        stream: Box<dyn ByteStream>,
         greeting: Greeting<'_>,
         target: &Target,
     ) -> Result<Option<Self>, (Failure, bool)> {
         let version = greeting.version;
-        let (reader, writer) = tokio::io::split(stream);
         let limits = Limits {
             packet_bytes_max: PACKET_BYTES_MAX,
             ..Limits::default()
@@ -80,25 +70,20 @@ impl Connection {
         let mut this = Self {
             terms: Terms::new(version, None),
             has_delivered: false,
-            reader,
-            writer,
-            decoder: Decoder::client(version, limits),
-            unread: BytesMut::new(),
-            unsent: BytesMut::new(),
-            is_flushed: true,
+            packets: magpie_client::Connection::over(stream, version, limits),
             sent_at: Instant::now(),
             awaits_ping: false,
             last_id: PacketId::MIN,
         };
         this.queue(&connect(greeting, target));
-        while this.unread.len() < 4 {
+        while this.packets.undecoded().len() < 4 {
             let closed = "the broker closed the connection before CONNACK; check the port, whether it needs mqtts:// or a client certificate, and --mqtt-version";
             this.transfer()
                 .await
                 .map_err(|error| (broken(&error, closed), true))?;
         }
         // A broker without MQTT 5 answers in its own version.
-        if let [0x20, 2 | 3, 0, 1, ..] = this.unread[..] {
+        if let [0x20, 2 | 3, 0, 1, ..] = this.packets.undecoded()[..] {
             return Ok(None);
         }
         let Packet::ConnAck(connack) = this.receive().await.map_err(|it| (it, true))? else {
@@ -157,8 +142,7 @@ impl Connection {
             .map_or(u32::MAX, NonZeroU32::get);
         let fits = publish_bytes(self.terms.version, &header, message)
             .is_ok_and(|bytes| bytes <= max as usize);
-        if !fits || encode_publish(self.terms.version, &header, message, &mut self.unsent).is_err()
-        {
+        if !fits || self.packets.queue_publish(&header, message).is_err() {
             let reason =
                 format!("the message exceeds the broker's Maximum Packet Size of {max} bytes");
             return Err(FailureKind::RejectedEvent.because(reason));
@@ -219,12 +203,13 @@ impl Connection {
     pub(super) async fn disconnect(mut self) {
         self.queue(&Packet::Disconnect(Disconnect::default()));
         // The broker may have closed the connection first.
-        let _ = self.writer.write_all(&self.unsent).await;
-        let _ = self.writer.shutdown().await;
+        let _ = self.packets.flush().await;
+        let _ = self.packets.shutdown().await;
     }
 
     fn queue(&mut self, packet: &Packet) {
-        encode(self.terms.version, packet, None, &mut self.unsent)
+        self.packets
+            .queue(packet)
             .expect("the destination is valid");
     }
 
@@ -239,40 +224,23 @@ impl Connection {
     }
 
     fn decode(&mut self) -> Result<Option<Packet>, Failure> {
+        let unread = self.packets.undecoded();
         // Mosquitto refuses a large message with this reason code, which the decoder does not allow in a PUBACK.
-        if let [0x40, length @ 3..=127, high, low, 0x95, ..] = self.unread[..]
+        if let [0x40, length @ 3..=127, high, low, 0x95, ..] = unread[..]
             && let Some(id) = PacketId::new(u16::from_be_bytes([high, low]))
         {
-            let is_whole = self.unread.len() >= 2 + usize::from(length);
-            let packet = is_whole.then(|| self.unread.split_to(2 + usize::from(length)));
+            let is_whole = unread.len() >= 2 + usize::from(length);
+            let packet = is_whole.then(|| unread.split_to(2 + usize::from(length)));
             return Ok(packet.map(|_| Packet::PubAck(Ack::new(id, ReasonCode::PacketTooLarge))));
         }
-        self.decoder
-            .decode(&mut self.unread)
-            .map_err(|_| not_mqtt())
+        self.packets.buffered().map_err(|_| not_mqtt())
     }
 
-    /// Reads or writes some bytes. Reading comes first, because a broker sends its reason before it closes the connection.
     async fn transfer(&mut self) -> io::Result<()> {
-        self.unread.reserve(READ_BYTES);
-        let has_unsent = !self.unsent.is_empty();
-        let writing = async {
-            match has_unsent {
-                true => self.writer.write_buf(&mut self.unsent).await,
-                false => self.writer.flush().await.map(|()| 0),
-            }
-        };
-        tokio::select! {
-            biased;
-            read = self.reader.read_buf(&mut self.unread) => match read? {
-                0 => Err(io::ErrorKind::UnexpectedEof.into()),
-                _ => Ok(()),
-            },
-            written = writing, if has_unsent || !self.is_flushed => {
-                (self.is_flushed, self.sent_at) = (!has_unsent, Instant::now());
-                written.map(drop)
-            }
+        if self.packets.transfer().await? == Transferred::Written {
+            self.sent_at = Instant::now();
         }
+        Ok(())
     }
 }
 

@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 
-use super::{Stream, listener, secure};
+use super::{ByteStream, listener, secure};
 
 const PRODUCE: i16 = 0;
 const METADATA: i16 = 3;
@@ -60,7 +60,7 @@ pub(super) async fn start(tls: Option<TlsAcceptor>) -> (u16, Arc<Mutex<State>>) 
     (port, state)
 }
 
-async fn serve(mut stream: Box<dyn Stream>, port: u16, state: &Mutex<State>) -> Option<()> {
+async fn serve(mut stream: Box<dyn ByteStream>, port: u16, state: &Mutex<State>) -> Option<()> {
     let mut is_authenticated = state.lock().credentials.is_none();
     let mut muted_until = Instant::now();
     loop {

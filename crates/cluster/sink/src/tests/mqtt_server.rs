@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_rustls::TlsAcceptor;
 
-use super::{Stream, listener, secure};
+use super::{ByteStream, listener, secure};
 
 #[derive(Clone, Copy)]
 pub(super) enum Reply {
@@ -54,7 +54,7 @@ pub(super) async fn start(tls: Option<TlsAcceptor>) -> (u16, Arc<Mutex<State>>) 
 }
 
 /// Answers all packets of a read together.
-async fn serve(mut stream: Box<dyn Stream>, state: &Mutex<State>) -> Option<()> {
+async fn serve(mut stream: Box<dyn ByteStream>, state: &Mutex<State>) -> Option<()> {
     let (mut decoder, mut unread) = (Decoder::server(Limits::default()), BytesMut::new());
     let (mut is_open, mut number, mut messages) = (true, 0, 0);
     while is_open {

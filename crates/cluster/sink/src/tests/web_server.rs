@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio_rustls::TlsAcceptor;
 
-use super::{Stream, listener, secure};
+use super::{ByteStream, listener, secure};
 
 pub(super) enum Reply {
     /// A status code, and further header lines.
@@ -67,7 +67,7 @@ impl WebServer {
     }
 }
 
-async fn serve(stream: Box<dyn Stream>, connection: usize, state: &Mutex<State>) -> Option<()> {
+async fn serve(stream: Box<dyn ByteStream>, connection: usize, state: &Mutex<State>) -> Option<()> {
     let mut stream = BufReader::new(stream);
     loop {
         let request = read(&mut stream, connection).await?;
@@ -92,7 +92,7 @@ async fn serve(stream: Box<dyn Stream>, connection: usize, state: &Mutex<State>)
     }
 }
 
-async fn read(stream: &mut BufReader<Box<dyn Stream>>, connection: usize) -> Option<Request> {
+async fn read(stream: &mut BufReader<Box<dyn ByteStream>>, connection: usize) -> Option<Request> {
     let mut lines = (&mut *stream).lines();
     let line = lines.next_line().await.ok()??;
     let mut headers = BTreeMap::new();
