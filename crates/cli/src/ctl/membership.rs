@@ -24,39 +24,7 @@ pub(super) struct MembershipArgs {
 #[derive(Subcommand, Debug)]
 enum Command {
     /// Add a user to a group, or replace the options of the membership
-    Add {
-        /// User name; the user needs no account in the broker
-        user: String,
-        /// Topic filter of the group
-        filter: String,
-        /// Also let the user publish to the group's topics
-        #[arg(long)]
-        publish: bool,
-        /// Do not let the user publish; this is the default unless --if is present
-        #[arg(long, conflicts_with = "publish")]
-        no_publish: bool,
-        /// QoS of the subscription [default: 1]
-        #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u8).range(0..=2))]
-        qos: Option<u8>,
-        /// How much history the user may read [default: joined]
-        #[arg(long, value_parser = ["joined", "all", "none"])]
-        history: Option<String>,
-        /// Show the user's read marker to other members with this option, and let the user read theirs
-        #[arg(long)]
-        receipts: bool,
-        /// Do not show receipts; this is the default unless --if is present
-        #[arg(long, conflicts_with = "receipts")]
-        no_receipts: bool,
-        /// Store this text of up to 512 bytes, which appears in the user's chat list
-        #[arg(long, value_name = "TEXT")]
-        data: Option<String>,
-        /// Remove that text; without either flag, it stays as it is
-        #[arg(long, conflicts_with = "data")]
-        no_data: bool,
-        /// Apply the change only if the membership is absent, or present; present keeps the options that are not given
-        #[arg(long = "if", value_name = "STATE", value_parser = ["absent", "present"])]
-        condition: Option<String>,
-    },
+    Add(AddArgs),
     /// Set or remove the private text that a user keeps on a chat
     Private {
         /// User name
@@ -122,46 +90,45 @@ enum Command {
     },
 }
 
+#[derive(Args, Debug)]
+struct AddArgs {
+    /// User name; the user needs no account in the broker
+    user: String,
+    /// Topic filter of the group
+    filter: String,
+    /// Also let the user publish to the group's topics
+    #[arg(long)]
+    publish: bool,
+    /// Do not let the user publish; this is the default unless --if is present
+    #[arg(long, conflicts_with = "publish")]
+    no_publish: bool,
+    /// QoS of the subscription [default: 1]
+    #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u8).range(0..=2))]
+    qos: Option<u8>,
+    /// How much history the user may read [default: joined]
+    #[arg(long, value_parser = ["joined", "all", "none"])]
+    history: Option<String>,
+    /// Show the user's read marker to other members with this option, and let the user read theirs
+    #[arg(long)]
+    receipts: bool,
+    /// Do not show receipts; this is the default unless --if is present
+    #[arg(long, conflicts_with = "receipts")]
+    no_receipts: bool,
+    /// Store this text of up to 512 bytes, which appears in the user's chat list
+    #[arg(long, value_name = "TEXT")]
+    data: Option<String>,
+    /// Remove that text; without either flag, it stays as it is
+    #[arg(long, conflicts_with = "data")]
+    no_data: bool,
+    /// Apply the change only if the membership is absent, or present; present keeps the options that are not given
+    #[arg(long = "if", value_name = "STATE", value_parser = ["absent", "present"])]
+    condition: Option<String>,
+}
+
 impl MembershipArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         match &self.command {
-            Command::Add {
-                user,
-                filter,
-                publish,
-                no_publish,
-                qos,
-                history,
-                receipts,
-                no_receipts,
-                data,
-                no_data,
-                condition,
-            } => {
-                let options = Options {
-                    publish: (*publish || *no_publish).then_some(*publish),
-                    qos: *qos,
-                    history: serde_json::from_value(history.as_deref().into())?,
-                    receipts: (*receipts || *no_receipts).then_some(*receipts),
-                    data: (data.is_some() || *no_data).then(|| data.clone()),
-                    condition: serde_json::from_value(condition.as_deref().into())?,
-                };
-                let group = escape(filter);
-                let outcomes = match options.condition {
-                    Some(Condition::Present) => [
-                        format!("now has these options in {group}"),
-                        format!(
-                            "is not a member of {group}, or already has these options; nothing has changed"
-                        ),
-                    ],
-                    _ => [
-                        format!("is now a member of {group}"),
-                        format!("was already a member of {group}"),
-                    ],
-                };
-                let response = node.add_membership(user, filter, &options).send()?;
-                print(response, json, user, outcomes)
-            }
+            Command::Add(args) => args.run(node, json),
             Command::Private {
                 user, topic, text, ..
             } => {
@@ -237,6 +204,36 @@ impl MembershipArgs {
                 Ok(())
             }
         }
+    }
+}
+
+impl AddArgs {
+    fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
+        let options = Options {
+            publish: (self.publish || self.no_publish).then_some(self.publish),
+            qos: self.qos,
+            history: serde_json::from_value(self.history.as_deref().into())?,
+            receipts: (self.receipts || self.no_receipts).then_some(self.receipts),
+            data: (self.data.is_some() || self.no_data).then(|| self.data.clone()),
+            condition: serde_json::from_value(self.condition.as_deref().into())?,
+        };
+        let group = escape(&self.filter);
+        let outcomes = match options.condition {
+            Some(Condition::Present) => [
+                format!("now has these options in {group}"),
+                format!(
+                    "is not a member of {group}, or already has these options; nothing has changed"
+                ),
+            ],
+            _ => [
+                format!("is now a member of {group}"),
+                format!("was already a member of {group}"),
+            ],
+        };
+        let response = node
+            .add_membership(&self.user, &self.filter, &options)
+            .send()?;
+        print(response, json, &self.user, outcomes)
     }
 }
 

@@ -67,6 +67,16 @@ fn text(status: &Status) -> String {
         text += &format!("memory   {memory}\n");
     }
     text += &margin(status);
+    text += &alarms(status);
+    if !status.groups.is_empty() {
+        text += &format!("\n{}", groups_table(status));
+    }
+    text
+}
+
+/// The lines about the problems that the status shows.
+fn alarms(status: &Status) -> String {
+    let mut text = String::new();
     let split = ForeignSeed::problem(&status.foreign_seeds);
     if let Some(split) = split.filter(|split| *split != status.not_ready) {
         text += &format!("alarm    {split}\n");
@@ -93,9 +103,10 @@ fn text(status: &Status) -> String {
     if secrets.any(|it| it != SecretMatch::Same) {
         text += "alarm    the nodes have different cluster secrets: run magpie ctl secrets\n";
     }
-    if status.groups.is_empty() {
-        return text;
-    }
+    text
+}
+
+fn groups_table(status: &Status) -> Table {
     let names: BTreeMap<&str, &str> = status
         .members
         .iter()
@@ -147,8 +158,7 @@ fn text(status: &Status) -> String {
             },
         ]);
     }
-    text += &format!("\n{table}");
-    text
+    table
 }
 
 /// The lines about the failures that the cluster tolerates, and about the replicas that are not in place.

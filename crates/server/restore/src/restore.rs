@@ -182,17 +182,7 @@ impl Loader {
 
         let of_control = choose(Group::Control, &directories, backup.as_ref())?;
         let of_control = of_control.ok_or(Error::NoControlGroup)?;
-        let control: ControlState = match (
-            chosen(&directories, Group::Control, &of_control)?,
-            &mut backup,
-        ) {
-            (Some(replica), _) => replica.state()?,
-            (None, Some(backup)) => backup.control()?,
-            (None, None) => ControlState::default(),
-        };
-        if control.cluster().is_none() {
-            return Err(Error::NoControlGroup);
-        }
+        let control = load_control(&directories, backup.as_mut(), &of_control)?;
         let found = control.settings().partitions;
         let wanted = partitions.unwrap_or_else(|| found.into());
         let split = u16::try_from(wanted)
@@ -214,17 +204,7 @@ impl Loader {
                 other: (list.source.clone(), list.cluster),
             });
         }
-        let mut memory = MemoryNeed::of_control(control.memory());
-        for (partition, (group, choice)) in (0..).map(PartitionId).zip(&groups[1..]) {
-            let Some(choice) = choice else { continue };
-            let need = match chosen(&directories, *group, choice)? {
-                Some(replica) => Some(replica.memory()?),
-                None => backup
-                    .as_ref()
-                    .and_then(|it| it.memory.get(&partition).copied()),
-            };
-            memory = memory.and(need.unwrap_or_default());
-        }
+        let memory = memory_need(&directories, backup.as_ref(), &control, &groups[1..])?;
         let later = backup
             .as_ref()
             .map(|it| it.later_erasures(!directories.is_empty()))
@@ -244,12 +224,6 @@ impl Loader {
             list.add_to(&mut erasures);
         }
         let forked = directories.iter().filter(|it| it.identity.is_forked());
-        let fenced = directories.iter().filter_map(|it| {
-            let fence = it.identity.fenced.as_ref();
-            let fence = fence.filter(|_| !it.identity.is_forked());
-            let why = it.missing_end.as_ref().or(fence)?;
-            Some((it.path.clone(), why.clone()))
-        });
         Ok(Self {
             plan: Plan {
                 cluster,
@@ -261,7 +235,7 @@ impl Loader {
                     && backup.as_ref().is_some_and(|it| it.header.omits_history),
                 is_import: backup.as_ref().is_some_and(|it| it.header.is_import),
                 forked: forked.map(|it| it.path.clone()).collect(),
-                fenced: fenced.collect(),
+                fenced: directories.iter().filter_map(fence_of).collect(),
                 backup_files: backup.as_ref().map_or(0, BackupFile::files),
                 incomplete_backups: backup
                     .iter()
@@ -471,6 +445,50 @@ fn load_replica(
         backup.partition(replica.group, &mut copy)?;
     }
     Ok((state, damaged.positions))
+}
+
+/// Loads the control group from its chosen source.
+fn load_control(
+    directories: &[Directory],
+    backup: Option<&mut BackupFile>,
+    choice: &Choice,
+) -> Result<ControlState, Error> {
+    let control: ControlState = match (chosen(directories, Group::Control, choice)?, backup) {
+        (Some(replica), _) => replica.state()?,
+        (None, Some(backup)) => backup.control()?,
+        (None, None) => ControlState::default(),
+    };
+    if control.cluster().is_none() {
+        return Err(Error::NoControlGroup);
+    }
+    Ok(control)
+}
+
+/// The memory that the control group and the chosen sources of the partitions need.
+fn memory_need(
+    directories: &[Directory],
+    backup: Option<&BackupFile>,
+    control: &ControlState,
+    partitions: &[(Group, Option<Choice>)],
+) -> Result<MemoryNeed, Error> {
+    let mut memory = MemoryNeed::of_control(control.memory());
+    for (partition, (group, choice)) in (0..).map(PartitionId).zip(partitions) {
+        let Some(choice) = choice else { continue };
+        let need = match chosen(directories, *group, choice)? {
+            Some(replica) => Some(replica.memory()?),
+            None => backup.and_then(|it| it.memory.get(&partition).copied()),
+        };
+        memory = memory.and(need.unwrap_or_default());
+    }
+    Ok(memory)
+}
+
+/// The path of a directory on which no node may start again, and the reason. A fork is reported apart.
+fn fence_of(directory: &Directory) -> Option<(PathBuf, String)> {
+    let fence = directory.identity.fenced.as_ref();
+    let fence = fence.filter(|_| !directory.identity.is_forked());
+    let why = directory.missing_end.as_ref().or(fence)?;
+    Some((directory.path.clone(), why.clone()))
 }
 
 /// The replica that a choice names; `None` if it names the backup.

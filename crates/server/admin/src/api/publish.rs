@@ -16,6 +16,7 @@ use magpie_access::Scope::{Backend, Publish};
 use magpie_broker::{
     Accepted, Node, NotPublished, RefusalCause, is_request, is_reserved, is_scheduled,
 };
+use magpie_cluster::Cluster;
 use magpie_codec::{
     AmendmentKind, Message, MessageProperties, ProtocolVersion, PublishHeader, QoS, Text,
     TopicName, publish_bytes,
@@ -316,7 +317,13 @@ async fn publish_all(
     let (mut new, mut checked) = (Vec::new(), Vec::new());
     for message in messages {
         let message = message.and_then(|message| message.check(node, identity));
-        checked.push(message.map(|message| new.push(message)));
+        match message {
+            Ok(message) => {
+                new.push(message);
+                checked.push(Ok(()));
+            }
+            Err(error) => checked.push(Err(error)),
+        }
     }
     let mut published = node.publish(new).await.into_iter();
     let results = checked.into_iter().map(|checked| {
@@ -333,62 +340,23 @@ impl NewMessage {
         node: &Node,
         identity: &Identity,
     ) -> Result<magpie_broker::NewMessage, ApiError> {
-        let (limits, cluster) = (&node.config().session, node.cluster());
-        let topic = TopicName::try_from(self.topic).map_err(|_| {
-            ApiError::bad_request(&"\"topic\" is not a valid topic name").field("topic")
-        })?;
-        identity.require_topic(&topic)?;
-        if is_reserved(&topic) {
-            return Err(ApiError::bad_request(&"only nodes publish to that topic").field("topic"));
-        }
-        if is_request(topic.as_str()) {
-            let error = "$history/ and $chats/ are for requests of MQTT clients: use GET /api/v1/messages/{topic}, or /api/v1/users/{name}/chats";
-            return Err(ApiError::bad_request(&error).field("topic"));
-        }
-        if is_scheduled(&topic) {
-            return Err(ApiError::bad_request(
-                &"$delayed/ is for MQTT clients: give the real topic, and \"delay_s\"",
-            )
-            .field("topic"));
-        }
-        if topic.as_str().split('/').count() > usize::from(limits.topic_levels) {
-            let error = format!("the topic has more than {} levels", limits.topic_levels);
-            return Err(ApiError::bad_request(&error).field("topic"));
-        }
-        let payload = match (self.payload, self.payload_base64) {
-            (Some(text), None) => Bytes::from(text),
-            (None, Some(encoded)) => STANDARD.decode(encoded).map(Bytes::from).map_err(|_| {
-                ApiError::bad_request(&"\"payload_base64\" is not Base64 with padding")
-                    .field("payload_base64")
-            })?,
-            (None, None) => Bytes::new(),
-            (Some(_), Some(_)) => {
-                let error = "give either \"payload\" or \"payload_base64\", not both";
-                return Err(ApiError::bad_request(&error).field("payload_base64"));
-            }
-        };
+        let limits = &node.config().session;
+        let topic = topic(self.topic, identity, limits.topic_levels.into())?;
+        let payload = payload(self.payload, self.payload_base64)?;
         let qos = QoS::from_u8(self.qos)
             .ok_or_else(|| ApiError::bad_request(&"\"qos\" must be 0, 1 or 2").field("qos"))?;
-        let key = self.key.map(|key| text(key, "key")).transpose()?;
-        if key
-            .as_ref()
-            .is_some_and(|it| !(1..=KEY_BYTES_MAX).contains(&it.len()))
-        {
-            let error = format!("an idempotency key must have 1 to {KEY_BYTES_MAX} bytes");
-            return Err(ApiError::bad_request(&error).field("key"));
-        }
+        let key = self
+            .key
+            .map(|it| short_text(it, "key", "an idempotency key", KEY_BYTES_MAX));
+        let key = key.transpose()?;
         if self.sender.is_some() {
             let allowed = identity.require(Backend, "the field \"sender\"");
             allowed.map_err(|error| error.field("sender"))?;
         }
-        let sender = self.sender.map(|it| text(it, "sender")).transpose()?;
-        if sender
-            .as_ref()
-            .is_some_and(|it| !(1..=SENDER_BYTES_MAX).contains(&it.len()))
-        {
-            let error = format!("a sender must have 1 to {SENDER_BYTES_MAX} bytes");
-            return Err(ApiError::bad_request(&error).field("sender"));
-        }
+        let sender = self
+            .sender
+            .map(|it| short_text(it, "sender", "a sender", SENDER_BYTES_MAX));
+        let sender = sender.transpose()?;
         let response_topic = self.response_topic.map(TopicName::try_from).transpose();
         let amendments = [
             ("edits", AmendmentKind::Edit, self.edits),
@@ -436,19 +404,7 @@ impl NewMessage {
             stamp: None,
             sender,
         };
-        if cluster.history.edit_window_s(&message).is_some() {
-            identity
-                .require(Backend, "an edit or a delete")
-                .map_err(|error| error.field(field.unwrap_or("user_properties")))?;
-        } else if let Some(field) = field.or_else(|| {
-            cluster
-                .history
-                .has_false_claim(&message)
-                .then_some("user_properties")
-        }) {
-            let error = "no history rule enables edits for this topic; `magpie ctl history set --edit-within` does";
-            return Err(ApiError::new(StatusCode::CONFLICT, error).field(field));
-        }
+        check_amendment(node.cluster(), identity, &message, field)?;
         // The limit of an MQTT publisher: a message that fits into no packet would block its subscribers.
         let bytes = publish_bytes(ProtocolVersion::V5, &PublishHeader::default(), &message);
         if bytes.map_or(true, |bytes| bytes as u64 > limits.max_packet_size.as_u64()) {
@@ -465,6 +421,66 @@ impl NewMessage {
     }
 }
 
+/// Parses a topic, and checks that the caller may publish to it.
+fn topic(name: String, identity: &Identity, levels_max: usize) -> Result<TopicName, ApiError> {
+    let topic = TopicName::try_from(name).map_err(|_| {
+        ApiError::bad_request(&"\"topic\" is not a valid topic name").field("topic")
+    })?;
+    identity.require_topic(&topic)?;
+    if is_reserved(&topic) {
+        return Err(ApiError::bad_request(&"only nodes publish to that topic").field("topic"));
+    }
+    if is_request(topic.as_str()) {
+        let error = "$history/ and $chats/ are for requests of MQTT clients: use GET /api/v1/messages/{topic}, or /api/v1/users/{name}/chats";
+        return Err(ApiError::bad_request(&error).field("topic"));
+    }
+    if is_scheduled(&topic) {
+        return Err(ApiError::bad_request(
+            &"$delayed/ is for MQTT clients: give the real topic, and \"delay_s\"",
+        )
+        .field("topic"));
+    }
+    if topic.as_str().split('/').count() > levels_max {
+        let error = format!("the topic has more than {levels_max} levels");
+        return Err(ApiError::bad_request(&error).field("topic"));
+    }
+    Ok(topic)
+}
+
+fn payload(text: Option<String>, base64: Option<String>) -> Result<Bytes, ApiError> {
+    match (text, base64) {
+        (Some(text), None) => Ok(Bytes::from(text)),
+        (None, Some(encoded)) => STANDARD.decode(encoded).map(Bytes::from).map_err(|_| {
+            ApiError::bad_request(&"\"payload_base64\" is not Base64 with padding")
+                .field("payload_base64")
+        }),
+        (None, None) => Ok(Bytes::new()),
+        (Some(_), Some(_)) => {
+            let error = "give either \"payload\" or \"payload_base64\", not both";
+            Err(ApiError::bad_request(&error).field("payload_base64"))
+        }
+    }
+}
+
+/// Checks that an edit or a delete is permitted. `field` is the field that asks for one, unless a
+/// user property does.
+fn check_amendment(
+    cluster: &Cluster,
+    identity: &Identity,
+    message: &Message,
+    field: Option<&str>,
+) -> Result<(), ApiError> {
+    let blamed = field.unwrap_or("user_properties");
+    if cluster.history.edit_window_s(message).is_some() {
+        let allowed = identity.require(Backend, "an edit or a delete");
+        allowed.map_err(|error| error.field(blamed))?;
+    } else if field.is_some() || cluster.history.has_false_claim(message) {
+        let error = "no history rule enables edits for this topic; `magpie ctl history set --edit-within` does";
+        return Err(ApiError::new(StatusCode::CONFLICT, error).field(blamed));
+    }
+    Ok(())
+}
+
 fn mention_properties(
     users: Vec<String>,
 ) -> Result<impl Iterator<Item = Result<(Text, Text), ApiError>>, ApiError> {
@@ -474,6 +490,16 @@ fn mention_properties(
     }
     let property = |user| Ok((Text::from_static(MENTION_PROPERTY), text(user, "mentions")?));
     Ok(users.into_iter().map(property))
+}
+
+/// Parses a text of 1 to `bytes_max` bytes, which an error calls `what`.
+fn short_text(value: String, field: &str, what: &str, bytes_max: usize) -> Result<Text, ApiError> {
+    let text = text(value, field)?;
+    if !(1..=bytes_max).contains(&text.len()) {
+        let error = format!("{what} must have 1 to {bytes_max} bytes");
+        return Err(ApiError::bad_request(&error).field(field));
+    }
+    Ok(text)
 }
 
 fn text(value: String, field: &str) -> Result<Text, ApiError> {

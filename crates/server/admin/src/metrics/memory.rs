@@ -73,10 +73,6 @@ impl MemoryUse {
     }
 
     /// Sets the gauges, before a scrape.
-    #[expect(
-        clippy::cast_precision_loss,
-        reason = "a gauge needs no more than 52 bits"
-    )]
     pub(crate) fn export(&self) {
         magpie_metrics::MEMORY_LIMIT_BYTES.set(self.limit_bytes as f64);
         for (part, bytes) in self.parts() {

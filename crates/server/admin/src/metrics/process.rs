@@ -7,10 +7,6 @@ use metrics_exporter_prometheus::formatting::{
 };
 
 /// In the text format of Prometheus, without the values that cannot be read.
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "a gauge needs no more than 52 bits"
-)]
 pub(super) fn text() -> String {
     let mut text = String::new();
     let mut write = |metric: &Description, value: f64| {

@@ -3,7 +3,9 @@
 //! Each scrape uses a new recorder. So no series remains of a partition that has moved to another node or of a removed node, and sums over nodes are
 //! right.
 
-use magpie_cluster::{Cluster, LogStatus, Readiness, SecretMatch, Status};
+use magpie_cluster::{
+    Cluster, GroupStatus, LogStatus, PartitionContents, Readiness, SecretMatch, Status,
+};
 use magpie_metrics as metrics;
 use magpie_state::control::Slowness;
 use metrics_exporter_prometheus::PrometheusBuilder;
@@ -34,10 +36,6 @@ pub(super) fn text(readiness: &Readiness, cluster: Option<&Cluster>) -> String {
     text
 }
 
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "a gauge needs no more than 52 bits"
-)]
 fn report_time(cluster: &Cluster) {
     let standing = cluster.health.time.standing();
     let (ahead_ms, jump_ms) = standing.map_or((0, 0), |it| (it.system_ahead_ms, it.held_jump_ms));
@@ -46,10 +44,6 @@ fn report_time(cluster: &Cluster) {
     metrics::CLOCK_HELD_JUMP_SECONDS.set(jump_ms as f64 / 1000.0);
 }
 
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "a gauge needs no more than 52 bits"
-)]
 fn report_healing(cluster: &Cluster, status: &Status) {
     // Until the cluster is formed, 0 would be a false alarm.
     let Some(margin) = &status.margin else { return };
@@ -86,10 +80,6 @@ fn report_slowness(status: &Status) {
     metrics::NODE_SET_ASIDE.set(f64::from(is_set_aside));
 }
 
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "a gauge needs no more than 52 bits"
-)]
 fn report_store(cluster: &Cluster) {
     let usage = cluster.disk.store_usage();
     metrics::STORE_FILE_BYTES.set(usage.file_bytes as f64);
@@ -105,10 +95,6 @@ fn report_store(cluster: &Cluster) {
         .absolute(usage.rewrites_failed);
 }
 
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "a gauge needs no more than 52 bits"
-)]
 fn report_backups(cluster: &Cluster) {
     let backups = cluster.backups.status();
     metrics::BACKUP_PINNED_CHECKPOINTS.set(backups.pinned as f64);
@@ -120,10 +106,6 @@ fn report_backups(cluster: &Cluster) {
     }
 }
 
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "a gauge needs no more than 52 bits"
-)]
 fn report_access(cluster: &Cluster) {
     let policy = cluster.access.policy().borrow().clone();
     let tables = policy.tables();
@@ -144,11 +126,25 @@ fn report_access(cluster: &Cluster) {
     }
 }
 
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "a gauge needs no more than 52 bits"
-)]
 fn report(status: &Status) {
+    report_members(status);
+    metrics::FOREIGN_SEEDS.set(status.foreign_seeds.len() as f64);
+    metrics::PARTITIONS_UNAVAILABLE.set(status.unavailable.len() as f64);
+    metrics::PARTITIONS_UNDER_REPLICATED.set(status.under_replicated.len() as f64);
+    for zone in &status.zones {
+        let groups = zone.stops_partitions.len() + usize::from(zone.stops_control);
+        metrics::ZONE_DEPENDENT_GROUPS
+            .with(zone.name.clone())
+            .set(groups as f64);
+    }
+    metrics::ROUTES.set(status.routes as f64);
+    report_log(&status.log);
+    for group in &status.groups {
+        report_group(group);
+    }
+}
+
+fn report_members(status: &Status) {
     for state in ["up", "down"] {
         let members = status
             .members
@@ -167,9 +163,6 @@ fn report(status: &Status) {
     metrics::MEMBERS_RELAYED.set(relayed.count() as f64);
     let broken = status.members.iter().filter(|it| it.broken_link.is_some());
     metrics::LINKS_BROKEN.set(broken.count() as f64);
-    metrics::FOREIGN_SEEDS.set(status.foreign_seeds.len() as f64);
-    metrics::PARTITIONS_UNAVAILABLE.set(status.unavailable.len() as f64);
-    metrics::PARTITIONS_UNDER_REPLICATED.set(status.under_replicated.len() as f64);
     let with_secret = |wanted| {
         let members = status.members.iter();
         members
@@ -188,110 +181,97 @@ fn report(status: &Status) {
             .with(state)
             .set(count as f64);
     }
-    for zone in &status.zones {
-        let groups = zone.stops_partitions.len() + usize::from(zone.stops_control);
-        metrics::ZONE_DEPENDENT_GROUPS
-            .with(zone.name.clone())
-            .set(groups as f64);
+}
+
+fn report_group(group: &GroupStatus) {
+    let name = || group.group.clone();
+    metrics::RAFT_TERM.with(name()).set(group.term as f64);
+    metrics::RAFT_LOG_HELD_BYTES
+        .with(name())
+        .set(group.log_held_bytes as f64);
+    metrics::RAFT_LEADING
+        .with(name())
+        .set(f64::from(group.leading));
+    metrics::RAFT_HAS_LEADER
+        .with(name())
+        .set(f64::from(group.leader.is_some()));
+    metrics::RAFT_HAS_QUORUM
+        .with(name())
+        .set(f64::from(group.has_quorum));
+    metrics::RAFT_COMMIT_LAG_ENTRIES
+        .with(name())
+        .set(group.last_log.saturating_sub(group.committed) as f64);
+    metrics::RAFT_APPLY_LAG_ENTRIES
+        .with(name())
+        .set(group.committed.saturating_sub(group.applied) as f64);
+    metrics::RAFT_COMMITTED_ENTRIES_TOTAL
+        .with(name())
+        .absolute(group.committed);
+    if let Some(holds) = &group.holds {
+        report_contents(group, holds);
     }
-    metrics::ROUTES.set(status.routes as f64);
-    report_log(&status.log);
-    for group in &status.groups {
-        let name = || group.group.clone();
-        metrics::RAFT_TERM.with(name()).set(group.term as f64);
-        metrics::RAFT_LOG_HELD_BYTES
+    if let Some(tail) = group.tail {
+        metrics::TAIL_LAG_ENTRIES
             .with(name())
-            .set(group.log_held_bytes as f64);
-        metrics::RAFT_LEADING
-            .with(name())
-            .set(f64::from(group.leading));
-        metrics::RAFT_HAS_LEADER
-            .with(name())
-            .set(f64::from(group.leader.is_some()));
-        metrics::RAFT_HAS_QUORUM
-            .with(name())
-            .set(f64::from(group.has_quorum));
-        metrics::RAFT_COMMIT_LAG_ENTRIES
-            .with(name())
-            .set(group.last_log.saturating_sub(group.committed) as f64);
-        metrics::RAFT_APPLY_LAG_ENTRIES
-            .with(name())
-            .set(group.committed.saturating_sub(group.applied) as f64);
-        metrics::RAFT_COMMITTED_ENTRIES_TOTAL
-            .with(name())
-            .absolute(group.committed);
-        if let Some(holds) = &group.holds {
-            // Of the leader, so that a sum over the nodes is the cluster's.
-            let led = |count: usize| if group.leading { count as f64 } else { 0.0 };
-            for (state, count) in [
-                ("attached", holds.sessions_attached),
-                ("detached", holds.sessions_detached),
-            ] {
-                metrics::SESSIONS.with(name(), state).set(led(count));
-            }
-            metrics::SESSIONS_MAX
-                .with(name())
-                .set(match holds.sessions_max {
-                    Some(max) if group.leading => max as f64,
-                    _ => 0.0,
-                });
-            for (setting, used) in &holds.limits_used {
-                metrics::LIMIT_USED_RATIO
-                    .with(name(), *setting)
-                    .set(if group.leading { *used } else { 0.0 });
-            }
-            for (part, bytes) in holds.memory.parts() {
-                metrics::REPLICA_MEMORY_BYTES
-                    .with(name(), part)
-                    .set(bytes as f64);
-            }
-            if let Some((share, used)) = holds.memory.share.zip(holds.memory.used()) {
-                metrics::REPLICA_MEMORY_SHARE_BYTES
-                    .with(name())
-                    .set(share.bytes as f64);
-                metrics::REPLICA_MEMORY_USED_RATIO.with(name()).set(used);
-            }
-            metrics::SESSION_ENTRIES_CUT_TOTAL
-                .with(name())
-                .absolute(holds.entries_cut);
-            metrics::RETAINED_MESSAGES
-                .with(name())
-                .set(led(holds.retained));
-            metrics::RETAINED_BYTES.with(name()).set(if group.leading {
-                holds.retained_bytes as f64
-            } else {
-                0.0
-            });
-            metrics::RETAINED_NOT_KEPT_TOTAL
-                .with(name())
-                .absolute(holds.retained_not_kept);
-            metrics::MESSAGE_KEYS.with(name()).set(led(holds.keys));
-            metrics::OUTBOX_USED_RATIO
-                .with(name())
-                .set(if group.leading {
-                    holds.outbox_used
-                } else {
-                    0.0
-                });
-            metrics::OUTBOX_BYTES.with(name()).set(if group.leading {
-                holds.outbox_bytes as f64
-            } else {
-                0.0
-            });
-            metrics::OUTBOX_BATCHES.with(name()).set(led(holds.outbox));
-        }
-        if let Some(tail) = group.tail {
-            metrics::TAIL_LAG_ENTRIES
-                .with(name())
-                .set(group.applied.saturating_sub(tail) as f64);
-        }
+            .set(group.applied.saturating_sub(tail) as f64);
     }
 }
 
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "a gauge needs no more than 52 bits"
-)]
+fn report_contents(group: &GroupStatus, holds: &PartitionContents) {
+    let name = || group.group.clone();
+    // Of the leader, so that a sum over the nodes is the cluster's.
+    let led = |value: f64| if group.leading { value } else { 0.0 };
+    for (state, count) in [
+        ("attached", holds.sessions_attached),
+        ("detached", holds.sessions_detached),
+    ] {
+        metrics::SESSIONS.with(name(), state).set(led(count as f64));
+    }
+    metrics::SESSIONS_MAX
+        .with(name())
+        .set(led(holds.sessions_max.unwrap_or(0) as f64));
+    for (setting, used) in &holds.limits_used {
+        metrics::LIMIT_USED_RATIO
+            .with(name(), *setting)
+            .set(led(*used));
+    }
+    for (part, bytes) in holds.memory.parts() {
+        metrics::REPLICA_MEMORY_BYTES
+            .with(name(), part)
+            .set(bytes as f64);
+    }
+    if let Some((share, used)) = holds.memory.share.zip(holds.memory.used()) {
+        metrics::REPLICA_MEMORY_SHARE_BYTES
+            .with(name())
+            .set(share.bytes as f64);
+        metrics::REPLICA_MEMORY_USED_RATIO.with(name()).set(used);
+    }
+    metrics::SESSION_ENTRIES_CUT_TOTAL
+        .with(name())
+        .absolute(holds.entries_cut);
+    metrics::RETAINED_MESSAGES
+        .with(name())
+        .set(led(holds.retained as f64));
+    metrics::RETAINED_BYTES
+        .with(name())
+        .set(led(holds.retained_bytes as f64));
+    metrics::RETAINED_NOT_KEPT_TOTAL
+        .with(name())
+        .absolute(holds.retained_not_kept);
+    metrics::MESSAGE_KEYS
+        .with(name())
+        .set(led(holds.keys as f64));
+    metrics::OUTBOX_USED_RATIO
+        .with(name())
+        .set(led(holds.outbox_used));
+    metrics::OUTBOX_BYTES
+        .with(name())
+        .set(led(holds.outbox_bytes as f64));
+    metrics::OUTBOX_BATCHES
+        .with(name())
+        .set(led(holds.outbox as f64));
+}
+
 fn report_log(log: &LogStatus) {
     metrics::LOG_WRITTEN_BYTES_TOTAL
         .handle()
