@@ -98,6 +98,10 @@ impl ControlPlane {
         let control =
             control.map(|group| group_status(&self.members, String::from("control"), group));
         let lacking = self.lacking_history();
+        debug_assert!(
+            lacking.is_sorted_by_key(|(partition, _)| *partition),
+            "the report lists the partitions in ascending order"
+        );
         Status {
             cluster_id: self.node.file.cluster().map(|cluster| cluster.to_string()),
             node_id: self.node.id().to_string(),

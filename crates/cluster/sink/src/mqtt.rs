@@ -277,6 +277,10 @@ impl Session {
 
     /// Call it only without a connection, because it uses this partition's client id.
     async fn test_sessions(&self, timeout: Duration) -> bool {
+        debug_assert!(
+            self.connection.is_none(),
+            "the test would take over the partition's own connection"
+        );
         let own = self.partition.to_string();
         self.bridge
             .test_sessions(self.server(), [&own, "probe"], timeout)

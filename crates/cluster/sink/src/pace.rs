@@ -43,6 +43,11 @@ impl Pace {
         while let Some((_, count)) = self.sent.pop_front_if(|it| it.0 + self.window <= now) {
             self.total -= count;
         }
+        debug_assert_eq!(
+            self.total == 0,
+            self.sent.is_empty(),
+            "the total counts the sends of the window"
+        );
         let count = wanted.min(quota - self.total);
         if count > 0 {
             self.sent.push_back((now, count));

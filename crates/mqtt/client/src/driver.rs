@@ -213,6 +213,10 @@ impl Driver {
     }
 
     fn handle_publish(&mut self, publish: Publish) -> Result<(), End> {
+        debug_assert!(
+            self.undelivered.is_none(),
+            "reading pauses while a message waits"
+        );
         let (incoming, answer) = self.receiving.handle_publish(publish)?;
         if let Some(incoming) = incoming
             && let Err(mpsc::error::TrySendError::Full(incoming)) = self.incoming.try_send(incoming)
@@ -241,6 +245,7 @@ impl Driver {
     }
 
     fn handle_command(&mut self, command: Command) -> Result<(), End> {
+        debug_assert!(self.held.is_none(), "no command overtakes a held one");
         match command {
             Command::Publish { publish, done } if publish.qos == QoS::AtMostOnce => {
                 let outcome = self.connection.writer.queue(&Packet::Publish(*publish));

@@ -76,7 +76,12 @@ impl Inflight {
 
     pub(crate) fn insert(&mut self, packet_id: PacketId, waiting: Waiting) {
         self.messages += usize::from(waiting.is_message());
-        self.waiting.insert(packet_id, waiting);
+        let replaced = self.waiting.insert(packet_id, waiting);
+        debug_assert!(replaced.is_none(), "the identifier is in flight already");
+        debug_assert!(
+            self.messages <= self.messages_max,
+            "the server's Receive Maximum is exceeded"
+        );
     }
 
     /// Handles PUBACK, PUBREC or PUBCOMP. Returns whether PUBREL must follow.

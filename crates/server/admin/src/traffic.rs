@@ -128,6 +128,10 @@ impl Timeline {
         // The clock may have been set back.
         self.minutes.retain(|known| known.at_ms < at_ms);
         self.minutes.push_back(minute);
+        debug_assert!(
+            self.minutes.iter().is_sorted_by(|a, b| a.at_ms < b.at_ms),
+            "each interval is there once, the oldest first"
+        );
         while self.minutes.len() > self.intervals_max {
             self.minutes.pop_front();
         }

@@ -275,6 +275,10 @@ impl Loader {
         let highest = choices.map(|it| it.index).max().unwrap_or(0);
         let by_clock = index_by_clock(wall_ms(), highest);
         let index = by_clock.unwrap_or(highest + INDEX_JUMP);
+        debug_assert!(
+            index > highest,
+            "new messages would reuse the ids of old ones"
+        );
         let restore = partition::Restore {
             index,
             // No client was served after an import, so its history ends without a gap.
@@ -350,6 +354,11 @@ impl Loader {
 
     /// Loads the state of each old partition, and streams its queued messages into the new ones.
     fn load_partitions(&mut self, new: &mut [NewGroup<'_>]) -> Result<Loaded, Error> {
+        debug_assert_eq!(
+            self.erasures.len(),
+            self.plan.groups.len() - 1,
+            "a partition without its erasures would be left out"
+        );
         let mut loaded = Loaded::default();
         let groups = (0..).map(PartitionId).zip(&self.plan.groups[1..]);
         for ((parent, (group, choice)), mut known) in groups.zip(std::mem::take(&mut self.erasures))

@@ -117,6 +117,10 @@ impl Sorter {
 
     fn spill(&mut self) -> io::Result<()> {
         let empty = self.await_writer()?;
+        debug_assert!(
+            empty.records.is_empty() && empty.bytes.is_empty(),
+            "a reused batch would write its records twice"
+        );
         let mut batch = std::mem::replace(&mut self.batch, empty);
         let file = match self.runs.last() {
             Some(run) => Arc::clone(&run.file),

@@ -84,6 +84,10 @@ pub(super) async fn publish(
             }
         }
     }
+    debug_assert!(
+        pipeline.in_flight.is_empty(),
+        "the next batch would get this batch's acknowledgements"
+    );
     Ok(pipeline.failure(accepted))
 }
 
