@@ -18,10 +18,8 @@ pub(super) struct Rising {
     /// The text of the alarm, phrased to follow the increase of the last ten minutes.
     pub(super) text: &'static str,
     /// The expression and the summary of its Prometheus rule, which is named after the kind.
-    #[cfg_attr(not(test), expect(dead_code, reason = "a test writes the rules"))]
     alert: Option<(&'static str, &'static str)>,
     /// The rule's `for`.
-    #[cfg_attr(not(test), expect(dead_code, reason = "a test writes the rules"))]
     alert_delay: Option<&'static str>,
 }
 

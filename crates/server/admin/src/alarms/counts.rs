@@ -104,14 +104,14 @@ impl Counts {
         }
         if self.history_stalled_s > HISTORY_STALLED_S_MAX {
             let what = "lacks a part of the history and cannot copy it from another replica: start the nodes that are down, and check that this node has free \
-                            disk space. If files are missing from history/, put them back and restart the \
-                            node, or run magpie ctl give-up-files";
+                        disk space. If files are missing from history/, put them back and restart the \
+                        node, or run magpie ctl give-up-files";
             raise(Kind::HistoryNotRepaired, Severity::Warning, what);
         }
         if self.damaged_files > 0 {
             let what = "has queued messages that it cannot read, and is waiting for intact copies: start the nodes that are down, put back \
-                            the files of payloads/ that its log names, and check its disk. If they are \
-                            lost, remove those nodes, and run magpie ctl give-up-files";
+                        the files of payloads/ that its log names, and check its disk. If they are \
+                        lost, remove those nodes, and run magpie ctl give-up-files";
             // Without another replica, the sessions wait for the operator.
             let mut partitions = status.groups.iter().filter(|it| it.holds.is_some());
             let severity = if partitions.any(|it| it.voters.len() == 1) {

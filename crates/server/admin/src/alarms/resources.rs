@@ -43,7 +43,7 @@ mod tests {
     use magpie_cluster::PartitionContents;
 
     use super::*;
-    use crate::alarms::RISING;
+    use crate::alarms::counters::RISING;
 
     #[test]
     fn the_alarms_of_counters_name_their_resources() {
