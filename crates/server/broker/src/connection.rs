@@ -20,6 +20,8 @@ mod confirmations;
 mod deliver;
 mod events;
 mod history;
+mod idle;
+mod input;
 mod look_ahead;
 mod memory;
 mod notices;
@@ -30,6 +32,7 @@ mod oversized;
 mod pacing;
 mod pause;
 mod publishing;
+mod rate_limit;
 mod read_buffer;
 mod reading;
 mod receipts;
@@ -49,7 +52,12 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use auth::AuthExchange;
 use bytes::BytesMut;
+use confirmations::Confirmations;
+use history::HistoryRequests;
+use idle::Idle;
+use input::Input;
 use magpie_cluster::Cluster;
 use magpie_codec::{Decoder, Oversized, Overtaking, ReasonCode};
 use magpie_inbox::{Inbox, SLICE_BYTES_MIN};
@@ -58,8 +66,19 @@ use magpie_session::{CloseCause, Eviction};
 use magpie_state::{CloseKind, SessionProgress, partition_of};
 use magpie_task::Backoff;
 use magpie_transport::{Peer, Stream};
+use memory::{Intake, WithShare};
+use opening::Opening;
+use pacing::AckWindow;
+use pause::Pause;
+pub(crate) use pause::wake_paused;
+use rate_limit::RateLimit;
+pub(crate) use shared::Shared;
+use subscription_change::BackendChanges;
+use timer::Timer;
+pub(crate) use timer::coarse::CoarseTimers;
 use tokio::sync::oneshot;
 use tracing::{Span, debug_span, field};
+use writer::Writer;
 
 use crate::auth::permissions::Permissions;
 use crate::delivery::inbox_reads;
@@ -73,26 +92,9 @@ use crate::publish::{Publisher, Submitting};
 use crate::sessions::persistent::PersistentSession;
 use crate::subscribe::Subscribing;
 use crate::task;
-use auth::AuthExchange;
-use confirmations::Confirmations;
-use history::HistoryRequests;
-use memory::{Intake, WithShare};
-use opening::Opening;
-use pacing::AckWindow;
-use pause::Pause;
-pub(crate) use pause::wake_paused;
-pub(crate) use shared::Shared;
-use subscription_change::BackendChanges;
-use timer::Timer;
-pub(crate) use timer::coarse::CoarseTimers;
-use writer::Writer;
 
 /// The most rounds in one poll before the task yields.
 const ROUNDS_MAX: usize = 16;
-
-/// A connection that has been idle this long frees the memory that it kept for the next burst.
-const IDLE_AFTER: Duration = Duration::from_secs(5);
-const IDLE_SPACING: Duration = Duration::from_micros(50);
 
 /// A connection whose transport handshakes are complete.
 pub(crate) struct Opened {
@@ -141,27 +143,14 @@ struct Driver {
     exchange: Option<Box<AuthExchange>>,
     /// Present once the client is authenticated.
     permissions: Option<Box<Permissions>>,
-    /// Present if the client has a publish rate limit.
-    rate: Option<Box<PublishRate>>,
-    /// The revision of the settings from which its rate limiters were made.
-    rates_revision: u16,
-    /// The client exceeded its rate limit and is to be disconnected.
-    was_too_fast: bool,
+    rate: RateLimit,
     socket: Stream,
-    decoder: Decoder,
+
     session: session::Connection,
-    /// Undecoded bytes: an incomplete packet or, if `is_stalled`, packets that the session cannot take yet.
-    unread: BytesMut,
-    is_stalled: bool,
-    intake: Intake,
-    /// An oversized PUBLISH that is being skipped.
-    oversized: Option<Box<Oversized>>,
-    /// Bytes that were read while the client was throttled. They follow `unread`.
-    overtaking: Option<Box<Overtaking>>,
+    input: Input,
     out: Writer,
     ack_window: AckWindow,
-    /// A write failed, so output is discarded. Packets that the client has already sent are still read.
-    write_failed: bool,
+
     taken: Taken,
     is_evicted: bool,
     pause: Pause,
@@ -182,18 +171,15 @@ struct Driver {
     waiters: Option<Box<Waiters>>,
     /// Present from a request to `$history/` until the connection is idle.
     history: Option<Box<HistoryRequests>>,
-    /// Present while any confirmation is pending.
-    confirmations: Option<Box<Confirmations>>,
+    confirmations: Confirmations,
     /// The Keep Alive of the CONNECT.
     keep_alive_s: u16,
     received: Tally,
     timer: Timer,
-    active_at: Instant,
-    /// When to check next whether the connection is idle.
-    idle_check_at: Option<Instant>,
+    idle: Idle,
     /// A successful CONNACK was sent.
     is_accepted: bool,
-    end: Option<End>,
+    end: Option<Box<End>>,
 }
 
 /// Tasks that wait for this connection. Dropping this wakes them.
@@ -236,24 +222,18 @@ impl Driver {
             refusal: opened.refusal,
             exchange: None,
             permissions: None,
-            rate: None,
-            rates_revision: node.current.rates_revision(),
-            was_too_fast: false,
+            rate: RateLimit::new(&node),
             socket: opened.stream,
-            decoder: Decoder::server(node.config.session.decoder_limits()),
+            input: Input::new(Decoder::server(node.config.session.decoder_limits())),
             session: session::Connection::new(
                 limits,
                 connection_id(&node.cluster),
                 opened.opened_at,
             ),
-            is_stalled: false,
-            intake: Intake::Light,
-            oversized: None,
-            overtaking: None,
-            unread: BytesMut::new(),
+
             out: Writer::new(),
             ack_window: AckWindow::new(now),
-            write_failed: false,
+
             taken: Taken::default(),
             is_evicted: false,
             pause: Pause::Off,
@@ -267,12 +247,11 @@ impl Driver {
             unanswered: 0,
             waiters: None,
             history: None,
-            confirmations: None,
+            confirmations: Confirmations::default(),
             keep_alive_s: 0,
             received: Tally::default(),
             timer: Timer::new(),
-            active_at: now,
-            idle_check_at: None,
+            idle: Idle::new(now),
             is_accepted: false,
             end: None,
             node,
@@ -296,7 +275,7 @@ impl Driver {
                 self.start_reads(pressure);
                 has_progress |= self.history.is_some() && self.poll_history(cx);
             }
-            has_progress |= self.confirmations.is_some() && confirmations::poll(self, cx, now);
+            has_progress |= self.confirmations.are_pending() && self.poll_confirmations(cx, now);
             self.end_burst();
             has_progress |= self.poll_submitting(cx);
             has_progress |= self.end_for_rate(now);
@@ -304,23 +283,25 @@ impl Driver {
                 let histogram = &self.node.metrics.publish_duration;
                 publisher.time_round(now, self.session.pending_publishes(), histogram);
             }
-            has_progress |= self.poll_flush(cx, now);
+            has_progress |=
+                self.out
+                    .poll_flush(cx, &self.node, &mut self.socket, &mut self.session, now);
             let is_paused = self.submitting.is_some() || !self.may_take(now);
             self.session.set_reading_paused(is_paused, now);
             // This comes last, because Keep Alive only runs while reading is not paused.
             has_progress |= self.poll_time(cx, pressure, now);
             if let Some(end) = self.end.take() {
-                return Poll::Ready(end);
+                return Poll::Ready(*end);
             }
             if !has_progress {
                 self.notify_waiters(now);
-                memory::report(self, pressure);
+                self.report_memory(pressure);
                 return Poll::Pending;
             }
-            self.active_at = now;
+            self.idle.active_at = now;
         }
         let pressure = self.node.memory.pressure();
-        memory::report(self, pressure);
+        self.report_memory(pressure);
         cx.waker().wake_by_ref();
         Poll::Pending
     }
@@ -330,7 +311,7 @@ impl Driver {
     fn notify_waiters(&mut self, now: Instant) {
         let may_read = self.out.can_write(&self.node)
             && self.throttled_until(now).is_none()
-            && self.intake != Intake::Paused;
+            && self.input.intake != Intake::Paused;
         let Some(waiters) = &mut self.waiters else {
             return;
         };
@@ -376,7 +357,7 @@ impl Driver {
     fn start_reads(&mut self, pressure: Pressure) {
         // A page for a client that cannot take it now would only wait in memory.
         if pressure.is_short()
-            && (!self.out.can_deliver(&self.node) || memory::is_window_full(self, pressure))
+            && (!self.out.can_deliver(&self.node) || self.is_window_full(pressure))
         {
             return;
         }
@@ -411,7 +392,7 @@ impl Driver {
             .filter(|_| self.pause == Pause::Off);
         if let Some(at) = session_at.filter(|at| *at <= now) {
             // After a stall of the process, timers can fire before the runtime polls the sockets.
-            let may_have_ping = self.active_at < at
+            let may_have_ping = self.idle.active_at < at
                 && self.out.can_write(&self.node)
                 && self.session.wants_packets()
                 && self.submitting.is_none()
@@ -438,64 +419,20 @@ impl Driver {
             self.ack_window.disable();
             return true;
         }
-        if self.idle_check_at.is_some_and(|at| at <= now) {
-            self.check_idle(now);
-        } else if self.idle_check_at.is_none() && self.has_spare_memory() {
-            self.idle_check_at = Some(now + self.idle_after());
+        if self.idle.check(&self.node, &self.handle, now) {
+            self.free_spare_memory(now);
+        } else if self.idle.check_at.is_none() && self.has_spare_memory() {
+            self.idle.schedule_check(&self.node, &self.handle, now);
         }
         let next_at = session_at
             .into_iter()
-            .chain(self.idle_check_at)
+            .chain(self.idle.check_at)
             .chain(expires_at)
             .chain(unpaced_at)
             .chain(self.throttled_until(now))
-            .chain(memory::retry_at(self, pressure, now))
+            .chain(self.memory_retry_at(pressure, now))
             .min();
         self.timer.poll(cx, &self.node.coarse_timers, next_at, now)
-    }
-
-    /// Whether the connection holds memory that it could free when idle.
-    fn has_spare_memory(&self) -> bool {
-        self.taken.events.capacity() > 0
-            || self.inbox.has_capacity()
-            || self.history.is_some()
-            || self.publisher.as_ref().is_some_and(|it| {
-                it.deliverer.has_cache() || it.timer.is_some() || it.is_replaceable()
-            })
-    }
-
-    /// A message to all makes all connections idle at the same time. Nothing paces timers, so they are spread out.
-    fn idle_after(&self) -> Duration {
-        let clients = self.node.clients.registry.attached_count() as f32;
-        // Successive connections are far apart, because they are often woken in order.
-        let place = f32::from(self.handle.number.wrapping_mul(40_503) as u16) / 65_536.0;
-        IDLE_AFTER + IDLE_SPACING.mul_f32(clients * place)
-    }
-
-    fn check_idle(&mut self, now: Instant) {
-        let idle_at = self.active_at + self.idle_after();
-        if idle_at > now {
-            self.idle_check_at = Some(idle_at);
-            return;
-        }
-        self.idle_check_at = None;
-        self.taken.events.shrink_to(0);
-        self.history.take_if(|it| it.is_unused(now));
-        self.session.compact(SLICE_BYTES_MIN);
-        if let Some(permissions) = &mut self.permissions {
-            permissions.shrink();
-        }
-        self.handle.mailbox.shrink();
-        let passed = |partition| self.node.clients.subscribers.positions.passed(partition);
-        self.inbox.shrink(&*self.handle.mailbox, passed);
-        self.subscribing.shrink();
-        let is_settled = self.unanswered == 0 && self.subscribing.is_idle();
-        self.publisher
-            .take_if(|it| is_settled && it.is_replaceable());
-        if let Some(publisher) = &mut self.publisher {
-            publisher.deliverer.shrink();
-            publisher.timer.take_if(|it| it.is_idle());
-        }
     }
 
     /// Submits the subscription changes, messages and QoS 2 state that this round collected, and updates the traffic counters.
@@ -535,40 +472,6 @@ impl Driver {
         let mut is_done = |it: &mut Submitting| it.as_mut().poll(cx).is_ready();
         let has_progress = self.submitting_qos2.take_if(&mut is_done).is_some();
         self.submitting.take_if(is_done).is_some() || has_progress
-    }
-
-    fn poll_flush(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
-        if self.write_failed {
-            self.out.buffer.clear();
-            return false;
-        }
-        if self.out.buffer.is_empty()
-            && !self.socket.needs_flush()
-            && self.out.can_deliver(&self.node)
-        {
-            return false;
-        }
-        let could_write = self.out.can_write(&self.node);
-        let could_deliver = self.out.can_deliver(&self.node);
-        let bytes_before = self.out.buffer.len();
-        let flushed = self.out.buffer.poll_flush(cx, &mut self.socket);
-        self.out
-            .ahead
-            .handle_write(bytes_before, flushed.is_ready());
-        if let Poll::Ready(Err(_)) = flushed {
-            // The client's last packets may still be unread. The connection closes when reading reaches the end of the stream.
-            self.write_failed = true;
-            self.out.buffer.clear();
-            return true;
-        }
-        if !could_write && self.out.buffer.len() < bytes_before {
-            // Reading is paused by a full write buffer, but the client is consuming our writes, so its Keep Alive restarts. A client that consumes
-            // nothing for that long times out.
-            self.session.set_reading_paused(true, now);
-        }
-        // Work that waited for the write buffer can continue.
-        (!could_write && self.out.can_write(&self.node))
-            || (!could_deliver && self.out.can_deliver(&self.node))
     }
 }
 

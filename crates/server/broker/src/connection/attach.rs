@@ -15,11 +15,12 @@ use magpie_inbox::QueueLock;
 use magpie_router::CacheLimits;
 use magpie_session::{Answer, Eviction, Ticket};
 use magpie_state::{ClientId, ShareSession, StoredWill, Version};
+use magpie_transport::Peer;
 
-use super::Driver;
+use super::{Driver, Shared};
 use crate::auth::credentials::{client_key, stored_certificates};
-use crate::auth::reserved_topics::bridge_of;
-use crate::auth::reserved_topics::is_request;
+use crate::auth::permissions::Permissions;
+use crate::auth::reserved_topics::{bridge_of, is_request};
 use crate::handle::ConnectInfo;
 use crate::mailbox::{AttachRefusal, AttachResult};
 use crate::memory::Action;
@@ -36,6 +37,13 @@ const CACHE: CacheLimits = CacheLimits {
     bytes_max: 128 << 10,
 };
 
+/// The result of the checks that precede an attach.
+struct Admitted {
+    claim: IdClaim,
+    /// Only a topic membership can allow the will.
+    will_needs_membership: bool,
+}
+
 impl Driver {
     pub(super) fn attach(
         &mut self,
@@ -43,84 +51,18 @@ impl Driver {
         mut wanted: magpie_session::Attach,
         now: Instant,
     ) {
-        // Unreachable: authentication comes first.
-        let Some(permissions) = &mut self.permissions else {
-            let refused = Answer::AttachRefused(ReasonCode::NotAuthorized);
-            return self.session.handle_answer(ticket, refused, now);
-        };
-        if let Some(rate) = &self.rate
-            && self.node.current.counts_packets()
-            && let subject = &permissions.identity().subject
-            && !self
-                .node
-                .spent_budgets
-                .admit_connect(subject, rate, wanted.will.as_deref(), now)
-        {
-            self.node.metrics.rate_exceeded.increment(1);
-            let refused = Answer::AttachRefused(ReasonCode::ConnectionRateExceeded);
-            return self.session.handle_answer(ticket, refused, now);
-        }
-        if self.node.memory.refuses_user(permissions.username()) {
-            self.node.memory.note(Action::RefuseConnection, 1);
-            let refused = Answer::AttachRefused(ReasonCode::QuotaExceeded);
-            return self.session.handle_answer(ticket, refused, now);
-        }
-        let access = &self.node.access;
-        let current = self.node.current.get();
-        let claim = match current
-            .auth
-            .claim_client_id(permissions.identity(), wanted.assigned)
-        {
-            Ok(claim) => claim,
-            Err(why) => {
-                let user = permissions.username().map(|it| it.as_str());
-                let peer = &self.handle.peer;
-                access.audit_refusal(What::Connect, why, &wanted.client_id, user, peer, None);
-                let refused = Answer::AttachRefused(ReasonCode::ClientIdentifierNotValid);
-                return self.session.handle_answer(ticket, refused, now);
+        let admitted = match self.admit_attach(&mut wanted, now) {
+            Ok(admitted) => admitted,
+            Err(reason) => {
+                return self
+                    .session
+                    .handle_answer(ticket, Answer::AttachRefused(reason), now);
             }
         };
-        let will = wanted.will.as_ref();
-        if let Some(reason) = will.and_then(|it| refusal_of_will(&self.node.cluster, it)) {
-            let refused = Answer::AttachRefused(reason);
-            return self.session.handle_answer(ticket, refused, now);
-        }
-        if let Some((will, why)) =
-            will.and_then(|it| Some((it, objection_to_will(&self.node.cluster, it)?)))
-        {
-            let user = permissions.username().map(|it| it.as_str());
-            let topic = Some(will.topic.as_str());
-            access.audit_refusal(
-                What::Will,
-                why,
-                &wanted.client_id,
-                user,
-                &self.handle.peer,
-                topic,
-            );
-            let refused = Answer::AttachRefused(ReasonCode::NotAuthorized);
-            return self.session.handle_answer(ticket, refused, now);
-        }
-        let denied = will.filter(|will| {
-            !permissions.authorize_will(access, will) || is_request(will.topic.as_str())
-        });
-        // The attach decides, once it has read the user's memberships.
-        let will_needs_membership = denied.is_some_and(|will| !will.topic.is_dollar())
-            && permissions.username().is_some()
-            && self.node.cluster.memberships.are_used();
-        if let Some(will) = denied.filter(|_| !will_needs_membership) {
-            let subject = &permissions.identity().subject;
-            let (client, user) = (&subject.client_id, subject.username.as_deref());
-            let (peer, topic) = (&self.handle.peer, Some(will.topic.as_str()));
-            access.audit_refusal(What::Will, "no rule allows it", client, user, peer, topic);
-            if bridge_of(&will.topic).is_none() {
-                let refused = Answer::AttachRefused(ReasonCode::NotAuthorized);
-                return self.session.handle_answer(ticket, refused, now);
-            }
-            // A bridge may connect even if it is not allowed to publish its state.
-            wanted.will = None;
-        }
-        let identity = Arc::clone(permissions.identity());
+        let Some(permissions) = &self.permissions else {
+            return;
+        };
+        let identity = permissions.identity();
         let is_prompt = |it: &Will| it.delay_interval_s == 0 || wanted.session_expiry_s == 0;
         let has_prompt_will = wanted.will.as_deref().map(is_prompt);
         let is_delayed =
@@ -161,7 +103,7 @@ impl Driver {
                 })
             }),
             owner: identity.subject.username.clone(),
-            replaces_foreign: claim == IdClaim::Certified,
+            replaces_foreign: admitted.claim == IdClaim::Certified,
             user_sessions_max: identity.extras.limits.user_sessions_max,
         };
         task::spawn(attach::run(
@@ -169,9 +111,51 @@ impl Driver {
             Arc::clone(&self.handle),
             older,
             attach,
-            will_needs_membership,
+            admitted.will_needs_membership,
             ticket,
         ));
+    }
+
+    /// Checks an authenticated CONNECT against the limits, and authorizes its client id and will.
+    fn admit_attach(
+        &mut self,
+        wanted: &mut magpie_session::Attach,
+        now: Instant,
+    ) -> Result<Admitted, ReasonCode> {
+        let node = &*self.node;
+        let peer = &self.handle.peer;
+        // Authentication comes first, so the permissions are there.
+        let permissions = self.permissions.as_mut().ok_or(ReasonCode::NotAuthorized)?;
+        let identity = permissions.identity();
+        if !self
+            .rate
+            .admit_connect(node, &identity.subject, wanted.will.as_deref(), now)
+        {
+            node.metrics.rate_exceeded.increment(1);
+            return Err(ReasonCode::ConnectionRateExceeded);
+        }
+        if node.memory.refuses_user(permissions.username()) {
+            node.memory.note(Action::RefuseConnection, 1);
+            return Err(ReasonCode::QuotaExceeded);
+        }
+        let claim = match node
+            .current
+            .get()
+            .auth
+            .claim_client_id(identity, wanted.assigned)
+        {
+            Ok(claim) => claim,
+            Err(why) => {
+                let user = permissions.username().map(|it| it.as_str());
+                node.access
+                    .audit_refusal(What::Connect, why, &wanted.client_id, user, peer, None);
+                return Err(ReasonCode::ClientIdentifierNotValid);
+            }
+        };
+        Ok(Admitted {
+            claim,
+            will_needs_membership: authorize_will(node, peer, permissions, wanted)?,
+        })
     }
 
     pub(super) fn attached(
@@ -207,9 +191,9 @@ impl Driver {
             };
         }
         // The client's older connection has closed by now, and has left its budget.
-        if let (Some(rate), Some(permissions)) = (&mut self.rate, &self.permissions) {
-            let subject = &permissions.identity().subject;
-            self.node.spent_budgets.resume(subject, rate, now);
+        if let Some(permissions) = &self.permissions {
+            self.rate
+                .resume(&self.node, &permissions.identity().subject, now);
         }
         if let (Some(permissions), Some(memberships)) =
             (&mut self.permissions, self.handle.memberships())
@@ -341,4 +325,46 @@ impl Driver {
         let user = self.permissions.as_ref().and_then(|it| it.username());
         Some(Box::new(publisher.with_user(user.cloned())))
     }
+}
+
+/// Checks and authorizes the will of a CONNECT. Returns whether it needs a topic membership, which
+/// the attach decides once it has read the user's memberships.
+fn authorize_will(
+    node: &Shared,
+    peer: &Peer,
+    permissions: &mut Permissions,
+    wanted: &mut magpie_session::Attach,
+) -> Result<bool, ReasonCode> {
+    let Some(will) = &wanted.will else {
+        return Ok(false);
+    };
+    let access = &node.access;
+    let topic = Some(will.topic.as_str());
+    if let Some(reason) = refusal_of_will(&node.cluster, will) {
+        return Err(reason);
+    }
+    if let Some(why) = objection_to_will(&node.cluster, will) {
+        let user = permissions.username().map(|it| it.as_str());
+        access.audit_refusal(What::Will, why, &wanted.client_id, user, peer, topic);
+        return Err(ReasonCode::NotAuthorized);
+    }
+    if permissions.authorize_will(access, will) && !is_request(will.topic.as_str()) {
+        return Ok(false);
+    }
+    if !will.topic.is_dollar()
+        && permissions.username().is_some()
+        && node.cluster.memberships.are_used()
+    {
+        return Ok(true);
+    }
+    let subject = &permissions.identity().subject;
+    let why = "no rule allows it";
+    let user = subject.username.as_deref();
+    access.audit_refusal(What::Will, why, &subject.client_id, user, peer, topic);
+    if bridge_of(&will.topic).is_none() {
+        return Err(ReasonCode::NotAuthorized);
+    }
+    // A bridge may connect even if it is not allowed to publish its state.
+    wanted.will = None;
+    Ok(false)
 }

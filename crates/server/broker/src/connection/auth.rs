@@ -253,22 +253,19 @@ impl Driver {
             }
             Some(permissions) => {
                 if permissions.identity().extras.limits != identity.extras.limits {
-                    self.rate = self
-                        .node
-                        .current
-                        .get()
-                        .session
-                        .rate(&identity.extras.limits, now);
+                    self.rate.renew(&self.node, &identity, now);
                 }
                 permissions.renew(Arc::clone(&identity), self.node.access.clock());
             }
             None => {
                 let limits = &identity.extras.limits;
-                self.rate = self.node.current.get().session.rate(limits, now);
+                self.rate.renew(&self.node, &identity, now);
                 let packet_bytes_max =
                     limits.packet_bytes_max(self.node.sessions.limits.get().packet_bytes_max);
                 self.session.limit_packet_bytes(packet_bytes_max);
-                self.decoder.limit_packet_bytes(packet_bytes_max as usize);
+                self.input
+                    .decoder
+                    .limit_packet_bytes(packet_bytes_max as usize);
                 let permissions =
                     Permissions::new(Arc::clone(&identity), policy, self.node.access.clock());
                 self.permissions = Some(Box::new(permissions));

@@ -27,6 +27,7 @@ use crate::config::CLOSE_TIMEOUT;
 use crate::handle::Handle;
 use crate::mailbox::MailboxEvent;
 use crate::metrics::Metrics;
+use crate::publish::Submitting;
 use crate::sessions::suspension::{self, SuspensionChanges};
 use crate::sessions::{Sessions, attach, connection_events};
 
@@ -37,23 +38,15 @@ impl Driver {
     /// Closes the connection. All its resources are released when this returns.
     pub(super) async fn end(mut self: Box<Self>, mut end: End) {
         self.timer.cancel(&self.node.coarse_timers);
-        let has_disconnected = self.look_ahead().honour_disconnect(&mut end).await;
+        let will = WillTopic::of(self.permissions.as_deref(), &self.handle);
+        let has_disconnected = self
+            .input
+            .honour_disconnect(&mut self.socket, &mut self.session, &will, &mut end)
+            .await;
         let cause = end.cause;
-        self.node.metrics.closed(cause);
-        debug!(?cause, "connection closed");
-        self.notices().log_close(cause, self.socket.violation());
-        let closed = self.is_accepted.then(|| {
-            let cause = underlying_cause(cause, has_disconnected, &self.socket);
-            report_end(&self.node.sessions, &self.handle, cause)
-        });
-        let closed = closed.flatten();
-        let traces = &self.node.access.traces;
-        if traces.is_on() {
-            traces.closed(&self.handle, cause);
-        }
-        if let (Some(rate), Some(permissions)) = (self.rate.take(), &self.permissions) {
-            let subject = &permissions.identity().subject;
-            self.node.spent_budgets.keep(subject, *rate, Instant::now());
+        let closed = self.report_close(cause, has_disconnected);
+        if let Some(permissions) = &self.permissions {
+            self.rate.leave(&self.node, &permissions.identity().subject);
         }
         if !matches!(cause, CloseCause::Evicted(_)) {
             if let Some(mut publishing) = self.publishing() {
@@ -63,7 +56,7 @@ impl Driver {
                 self.node.sessions.closing_turns.wait().await;
             }
         }
-        super::confirmations::finish(&mut self).await;
+        self.finish_receipts().await;
         // An eviction does not wait for the verdicts of the publish check.
         for outgoing in self.subscribing.take_held() {
             WillTopic::of(self.permissions.as_deref(), &self.handle).note_held(&outgoing);
@@ -73,17 +66,7 @@ impl Driver {
             // Dropping the requests makes their callers look for the session again.
             waiters.changes = BackendChanges::default();
         }
-        let cluster = &self.node.cluster;
-        let mut rest = Vec::from_iter(self.submitting.take());
-        if let Some(publisher) = &mut self.publisher {
-            rest.extend(publisher.end_burst(cluster));
-            if let CloseCause::Evicted(_) = cause {
-                // Messages that are not in the cluster's queue yet are dropped. They were not acknowledged, so the client retries.
-                rest.clear();
-            }
-            rest.extend(publisher.settle_retained(cluster));
-            rest.extend(publisher.settle_qos0(cluster));
-        }
+        let rest = self.last_submissions(cause);
         let events = self.handle.mailbox.close();
         let last = self.close_inbox();
         let unused = self.waiters.as_mut().and_then(|it| it.unused.take());
@@ -114,12 +97,11 @@ impl Driver {
             append,
             waiters,
             session,
-            unread,
-            overtaking,
+            input,
             ..
         } = *self;
         // These may be large, and would otherwise stay until the socket is closed.
-        drop((session, unread, overtaking));
+        drop((session, input));
         handle.set_footprint(0, 0);
         // The client may be slow to close its socket; a newer connection must not wait for that. It waits only for the session's share groups.
         let is_member = !shared_in.is_empty() && handle.share_session().is_some();
@@ -149,20 +131,52 @@ impl Driver {
             leave(&node.sessions, &handle, end, last, closed).await;
             drop(waiters);
         };
-        let is_graceful = match cause {
-            CloseCause::Lost => false,
-            // TLS and WebSocket have their own closing handshakes.
-            CloseCause::ByClient(_) => !matches!(socket, Stream::Tcp(_)),
-            CloseCause::Evicted(Eviction::MemoryShort) => memory::may_flush(out.buffer.len()),
-            _ => true,
-        };
-        if is_graceful {
+
+        if is_graceful(cause, &socket, &out.buffer) {
             let closing = close_gracefully(&node.metrics, socket, &mut out.buffer);
             tokio::join!(leaving, closing);
         } else {
             drop((socket, out));
             leaving.await;
         }
+    }
+
+    /// Counts, logs and traces the close. Returns the record for the event of an accepted
+    /// connection. It is boxed, because the future of every connection has space for it.
+    fn report_close(
+        &self,
+        cause: CloseCause,
+        has_disconnected: bool,
+    ) -> Option<Box<ConnectionRecord>> {
+        self.node.metrics.closed(cause);
+        debug!(?cause, "connection closed");
+        self.notices().log_close(cause, self.socket.violation());
+        let mut closed = None;
+        if self.is_accepted {
+            let cause = underlying_cause(cause, has_disconnected, &self.socket);
+            closed = report_end(&self.node.sessions, &self.handle, cause);
+        }
+        let traces = &self.node.access.traces;
+        if traces.is_on() {
+            traces.closed(&self.handle, cause);
+        }
+        closed.map(Box::new)
+    }
+
+    /// Ends the last burst, and returns the submissions that must precede the detach.
+    fn last_submissions(&mut self, cause: CloseCause) -> Vec<Submitting> {
+        let cluster = &self.node.cluster;
+        let mut rest = Vec::from_iter(self.submitting.take());
+        if let Some(publisher) = &mut self.publisher {
+            rest.extend(publisher.end_burst(cluster));
+            if let CloseCause::Evicted(_) = cause {
+                // Messages that are not in the cluster's queue yet are dropped. They were not acknowledged, so the client retries.
+                rest.clear();
+            }
+            rest.extend(publisher.settle_retained(cluster));
+            rest.extend(publisher.settle_qos0(cluster));
+        }
+        rest
     }
 
     fn is_costly_to_close(&self) -> bool {
@@ -242,18 +256,24 @@ fn underlying_cause(cause: CloseCause, has_disconnected: bool, socket: &Stream) 
     }
 }
 
-/// Notes the end of an accepted connection, and returns the record for its event. The record is
-/// boxed, because the future of every connection has space for it.
-fn report_end(
-    sessions: &Sessions,
-    handle: &Handle,
-    cause: CloseCause,
-) -> Option<Box<ConnectionRecord>> {
+/// Notes the end of an accepted connection, and returns the record for its event.
+fn report_end(sessions: &Sessions, handle: &Handle, cause: CloseCause) -> Option<ConnectionRecord> {
     if cause == CloseCause::Evicted(Eviction::TakenOver) {
         let client = handle.client()?;
         sessions.conflicts.note_takeover(client, Instant::now());
     }
-    connection_events::closed(&sessions.cluster, handle, cause).map(Box::new)
+    connection_events::closed(&sessions.cluster, handle, cause)
+}
+
+/// Whether the last packets are written before the socket is closed.
+fn is_graceful(cause: CloseCause, socket: &Stream, out: &WriteBuffer) -> bool {
+    match cause {
+        CloseCause::Lost => false,
+        // TLS and WebSocket have their own closing handshakes.
+        CloseCause::ByClient(_) => !matches!(socket, Stream::Tcp(_)),
+        CloseCause::Evicted(Eviction::MemoryShort) => memory::may_flush(out.len()),
+        _ => true,
+    }
 }
 
 /// Flushes the write buffer, then waits briefly for the client to close its side. Closing a socket with unread bytes resets the connection, and the

@@ -27,13 +27,13 @@ impl Driver {
         }
         let mut time = None;
         while self.end.is_none()
-            && !self.write_failed
+            && !self.out.has_failed
             && self.out.can_deliver(&self.node)
             && !self.subscribing.holds_deliveries()
         {
             let is_paced = self.ack_window.is_full()
-                || super::confirmations::hold_deliveries(self)
-                || memory::is_window_full(self, pressure);
+                || self.confirmations.hold_deliveries()
+                || self.is_window_full(pressure);
             let accepts =
                 |qos| self.session.can_accept(qos) && (qos == QoS::AtMostOnce || !is_paced);
             let Some(next) = self.inbox.poll_delivery(&*self.handle.mailbox, accepts) else {

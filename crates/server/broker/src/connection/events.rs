@@ -12,6 +12,7 @@ use magpie_failpoint::fail_point;
 use magpie_inbox::{self as inbox, Gap, QueueLock};
 use magpie_session::{Answer, Eviction, Subscription, Ticket};
 use magpie_state::PartitionId;
+use tokio::sync::oneshot;
 
 use super::Driver;
 use crate::auth::credentials::explain;
@@ -27,22 +28,7 @@ impl Driver {
                 partition,
                 tickets,
                 submitted,
-            } => {
-                fail_point!("answer.published", self.handle.about());
-                if matches!(submitted, Submitted::Unavailable)
-                    && !self.session.version().has_properties()
-                    && let Some(publisher) = self.ensure_publisher()
-                {
-                    // The client will send these messages again, so no later one may overtake them.
-                    publisher.hold_back();
-                }
-                for (ordinal, ticket) in (0..).zip(tickets) {
-                    match publish::ack_for_submission(&submitted, partition, ordinal) {
-                        Some(answer) => self.published(ticket, answer, now),
-                        None => self.session.handle_close(Eviction::TakenOver, now),
-                    }
-                }
-            }
+            } => self.submitted(partition, tickets, &submitted, now),
             MailboxEvent::Forwarded { tickets, outcome } => {
                 for ticket in tickets {
                     self.published(ticket, publish::ack_for_forward(outcome), now);
@@ -63,24 +49,7 @@ impl Driver {
             MailboxEvent::Finish(reply_to) => {
                 self.waiters.get_or_insert_default().newer.push(reply_to)
             }
-            MailboxEvent::TakeoverFollows(mut reply_to) => {
-                let is_reading = self.submitting.is_none()
-                    && self.out.can_write(&self.node)
-                    && self.session.wants_packets()
-                    && self.may_take(now);
-                if !is_reading && self.look_ahead().has_disconnected() {
-                    // The takeover would publish the will, so it waits for the detach.
-                    self.waiters.get_or_insert_default().newer.push(reply_to);
-                    self.session.handle_close(Eviction::TakenOver, now);
-                } else if let Some(publisher) = &self.publisher
-                    && let Some(settling) = publisher.settle_qos0(&self.node.cluster)
-                {
-                    // The takeover publishes the will, which must be stored after the copies.
-                    crate::task::spawn(async move {
-                        futures::future::select(settling, Box::pin(reply_to.closed())).await;
-                    });
-                }
-            }
+            MailboxEvent::TakeoverFollows(reply_to) => self.prepare_takeover(reply_to, now),
             MailboxEvent::ChangeSubscription(change) => {
                 let (change, reply_to) = *change;
                 let changes = &mut self.waiters.get_or_insert_default().changes;
@@ -152,6 +121,51 @@ impl Driver {
             },
         }
         self.drain(now);
+    }
+
+    /// Answers the messages of a submission, whose ordinals are those of their `tickets`.
+    fn submitted(
+        &mut self,
+        partition: PartitionId,
+        tickets: Vec<Ticket>,
+        submitted: &Submitted,
+        now: Instant,
+    ) {
+        fail_point!("answer.published", self.handle.about());
+        if matches!(submitted, Submitted::Unavailable)
+            && !self.session.version().has_properties()
+            && let Some(publisher) = self.ensure_publisher()
+        {
+            // The client will send these messages again, so no later one may overtake them.
+            publisher.hold_back();
+        }
+        for (ordinal, ticket) in (0..).zip(tickets) {
+            match publish::ack_for_submission(submitted, partition, ordinal) {
+                Some(answer) => self.published(ticket, answer, now),
+                None => self.session.handle_close(Eviction::TakenOver, now),
+            }
+        }
+    }
+
+    /// Delays the client's next attach by keeping `reply_to`, if that attach would publish the will
+    /// wrongly or too early.
+    fn prepare_takeover(&mut self, mut reply_to: oneshot::Sender<()>, now: Instant) {
+        let is_reading = self.submitting.is_none()
+            && self.out.can_write(&self.node)
+            && self.session.wants_packets()
+            && self.may_take(now);
+        if !is_reading && self.input.has_disconnected(&mut self.socket, &self.session) {
+            // The takeover would publish the will, so it waits for the detach.
+            self.waiters.get_or_insert_default().newer.push(reply_to);
+            self.session.handle_close(Eviction::TakenOver, now);
+        } else if let Some(publisher) = &self.publisher
+            && let Some(settling) = publisher.settle_qos0(&self.node.cluster)
+        {
+            // The takeover publishes the will, which must be stored after the copies.
+            crate::task::spawn(async move {
+                futures::future::select(settling, Box::pin(reply_to.closed())).await;
+            });
+        }
     }
 
     /// The partition of the client's persistent session, if it is unavailable.
@@ -228,7 +242,7 @@ impl Driver {
 
     fn take_read(&mut self, answer: inbox::ReadResult, now: Instant) {
         if let inbox::ReadResult::Retained(read) = &answer {
-            super::confirmations::note_read(self, read);
+            self.confirmations.note_read(&self.node.cluster, read);
         }
         let (Some(client), Some(session)) = (self.handle.client(), self.session.session()) else {
             return;
@@ -268,7 +282,7 @@ impl Driver {
                     }
                     self.session.handle_answer(ticket, answer, now);
                 }
-                super::confirmations::note_read(self, &retained);
+                self.confirmations.note_read(&self.node.cluster, &retained);
                 self.inbox.handle_retained(&*self.handle.mailbox, retained);
                 self.settle_retained();
                 self.check_subscribed(now);

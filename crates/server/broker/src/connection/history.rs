@@ -129,7 +129,7 @@ impl Driver {
             && !requests.accept(&mut client, outgoing, now)
         {
             // No other limit slows down a client whose requests are refused.
-            self.is_too_fast(1, 0, now);
+            self.rate.count(&self.node, 1, 0, now);
         }
     }
 

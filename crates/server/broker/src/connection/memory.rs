@@ -7,9 +7,10 @@ use magpie_inbox::{Queue, QueueLock, SHARE_BYTES_MIN};
 use magpie_session::{Subscription, subscription_bytes};
 use magpie_transport::Stream;
 
+use super::input::Input;
 use super::{Driver, buffer_pool};
 use crate::mailbox::Mailbox;
-use crate::memory::{Action, Level, Pressure};
+use crate::memory::{Action, Level, Memory, Pressure};
 
 /// A read of this size is that of a heavy publisher. Acknowledgements and light traffic stay below.
 const HEAVY_READ_BYTES: usize = 4 << 10;
@@ -48,140 +49,150 @@ pub(super) fn limit_new_socket(stream: &Stream, pressure: Pressure) {
     }
 }
 
-/// Decides whether the connection may read from its socket now, and returns how many bytes.
-#[inline]
-pub(super) fn bytes_to_read(driver: &mut Driver, was_paused: bool, pressure: Pressure) -> usize {
-    if !pressure.is_short() {
-        return usize::MAX;
+impl Input {
+    /// Decides whether the connection may read from its socket now, and returns how many bytes.
+    #[inline]
+    pub(super) fn bytes_to_read(
+        &mut self,
+        memory: &Memory,
+        socket: &Stream,
+        was_paused: bool,
+        pressure: Pressure,
+    ) -> usize {
+        if !pressure.is_short() {
+            return usize::MAX;
+        }
+        let is_critical = pressure.level == Level::Critical;
+        if self.intake == Intake::Light {
+            return if is_critical {
+                HEAVY_READ_BYTES
+            } else {
+                usize::MAX
+            };
+        }
+        // A packet that is well under way is completed, because only that frees its memory. But the
+        // sockets of waiting connections fill up too, so each must have that much left of its share.
+        let share = pressure.connection_bytes_max();
+        let may_complete = self.unread.len() > SOCKET_BYTES && share >= SOCKET_BYTES;
+        let announced = self.announced_bytes();
+        let exceeds_share =
+            !may_complete && announced.is_some_and(|it| it > share.max(SOCKET_BYTES));
+
+        if !is_critical && !exceeds_share {
+            return usize::MAX;
+        }
+        if !socket.has_unread_bytes() {
+            return buffer_pool::READ_BYTES;
+        }
+        if memory.has_allowance() {
+            // From this level on, all heavy reads are deducted afterwards.
+            if pressure.level < Level::Low {
+                memory.spend_allowance(buffer_pool::READ_BYTES);
+            }
+            return buffer_pool::READ_BYTES;
+        }
+        memory.note(Action::Pause, u64::from(!was_paused));
+        self.intake = Intake::Paused;
+        0
     }
-    let is_critical = pressure.level == Level::Critical;
-    if driver.intake == Intake::Light {
-        return if is_critical {
-            HEAVY_READ_BYTES
+
+    /// Records a read of `bytes`, after which `unread` is what remains.
+    #[inline]
+    pub(super) fn note_read(&mut self, memory: &Memory, bytes: usize) {
+        if bytes >= HEAVY_READ_BYTES || self.unread.len() >= HEAVY_READ_BYTES {
+            self.intake = Intake::Heavy;
+            if bytes > 0 {
+                memory.count(bytes);
+            }
         } else {
-            usize::MAX
+            self.intake = Intake::Light;
+        }
+    }
+}
+
+impl Driver {
+    /// Whether an incomplete CONNECT exceeds its part of the free memory. The governor cannot close such
+    /// a connection, because it is not in the registry yet.
+    pub(super) fn has_excessive_connect(&self, pressure: Pressure) -> bool {
+        let half_open = self.opening.as_ref().and_then(|it| it.half_open());
+        let Some(half_open) = half_open.filter(|_| pressure.is_short()) else {
+            return false;
         };
+        let part = self.node.memory.part_of_free(half_open.total());
+        self.input.unread.len() as u64 > part.max(CONNECT_BYTES_MIN)
     }
-    // A packet that is well under way is completed, because only that frees its memory. But the
-    // sockets of waiting connections fill up too, so each must have that much left of its share.
-    let share = pressure.connection_bytes_max();
-    let may_complete = driver.unread.len() > SOCKET_BYTES && share >= SOCKET_BYTES;
-    let announced = driver.decoder.announced_bytes(&driver.unread);
-    let exceeds_share = !may_complete && announced.is_some_and(|it| it > share.max(SOCKET_BYTES));
-    let memory = &driver.node.memory;
-    if !is_critical && !exceeds_share {
-        return usize::MAX;
-    }
-    if !driver.socket.has_unread_bytes() {
-        return buffer_pool::READ_BYTES;
-    }
-    if memory.has_allowance() {
-        // From this level on, all heavy reads are deducted afterwards.
+
+    /// Whether the new filters among `wanted` take the session's subscriptions beyond its share.
+    pub(super) fn refuses_subscriptions(&self, wanted: &[Subscription]) -> bool {
+        let pressure = self.node.memory.pressure();
+        let Some(session) = self.session.session() else {
+            return false;
+        };
         if pressure.level < Level::Low {
-            memory.spend_allowance(buffer_pool::READ_BYTES);
+            return false;
         }
-        return buffer_pool::READ_BYTES;
+        let is_new = |it: &&Subscription| session.subscription(&it.filter).is_none();
+        let size = |it: &Subscription| subscription_bytes(&it.filter);
+        let added: usize = wanted.iter().filter(is_new).map(size).sum();
+        added > 0 && self.session.footprint().own + added > pressure.connection_bytes_max()
     }
-    memory.note(Action::Pause, u64::from(!was_paused));
-    driver.intake = Intake::Paused;
-    0
-}
 
-/// Records a read of `bytes`, after which `driver.unread` is what remains.
-#[inline]
-pub(super) fn note_read(driver: &mut Driver, bytes: usize) {
-    if bytes >= HEAVY_READ_BYTES || driver.unread.len() >= HEAVY_READ_BYTES {
-        driver.intake = Intake::Heavy;
-        if bytes > 0 {
-            driver.node.memory.count(bytes);
+    /// Whether the unacknowledged deliveries leave no memory for another one.
+    #[inline]
+    pub(super) fn is_window_full(&self, pressure: Pressure) -> bool {
+        self.session.inflight_bytes() >= self.node.memory.inflight_bytes_max(pressure)
+    }
+
+    /// When to run again, if the connection may be waiting for memory.
+    #[inline]
+    pub(super) fn memory_retry_at(&self, pressure: Pressure, now: Instant) -> Option<Instant> {
+        let is_waiting = pressure.is_short()
+            && (self.input.intake == Intake::Paused
+                || self.inbox.is_sifting()
+                || self.is_window_full(pressure));
+        is_waiting.then(|| {
+            let clients = self.node.clients.registry.attached_count();
+            now + RETRY_AFTER.max(RETRY_SPACING * clients as u32)
+        })
+    }
+
+    /// Publishes what the task holds, for the governor and for operators. Call it before the task sleeps.
+    #[inline]
+    pub(super) fn report_memory(&mut self, pressure: Pressure) {
+        if pressure.level >= Level::Low {
+            self.drop_caches();
         }
-    } else {
-        driver.intake = Intake::Light;
+        let footprint = self.session.footprint();
+        let publisher = self.publisher.as_ref();
+        let submitting = publisher.filter(|_| self.submitting.is_some());
+        let mut backlog = self.input.held_bytes()
+            + submitting.map_or(0, |it| it.submitted_bytes)
+            + self.subscribing.held_bytes()
+            + self.history.as_ref().map_or(0, |it| it.held_bytes())
+            + self.inbox.retained_bytes()
+            + self.session.inflight_bytes()
+            + self.out.buffer.len();
+        if pressure.limits_sockets {
+            backlog += limit_socket(&self.socket);
+        }
+        let identity = self.permissions.as_ref().map(|it| it.identity());
+        let rules = identity.and_then(|it| it.subject.own_rules.as_ref());
+        let rule_bytes = rules.map_or(0, |it| it.rules.len() * RULE_BYTES);
+        let lasting = footprint.own + footprint.memberships + rule_bytes;
+        self.handle.set_footprint(backlog, lasting);
+        let inflight = self.session.session().map_or(0, |it| it.inflight_len());
+        self.handle.set_inflight(inflight);
     }
-}
 
-/// Whether an incomplete CONNECT exceeds its part of the free memory. The governor cannot close such
-/// a connection, because it is not in the registry yet.
-pub(super) fn has_excessive_connect(driver: &Driver, pressure: Pressure) -> bool {
-    let half_open = driver.opening.as_ref().and_then(|it| it.half_open());
-    let Some(half_open) = half_open.filter(|_| pressure.is_short()) else {
-        return false;
-    };
-    let part = driver.node.memory.part_of_free(half_open.total());
-    driver.unread.len() as u64 > part.max(CONNECT_BYTES_MIN)
-}
-
-/// Whether the new filters among `wanted` take the session's subscriptions beyond its share.
-pub(super) fn refuses_subscriptions(driver: &Driver, wanted: &[Subscription]) -> bool {
-    let pressure = driver.node.memory.pressure();
-    let Some(session) = driver.session.session() else {
-        return false;
-    };
-    if pressure.level < Level::Low {
-        return false;
-    }
-    let is_new = |it: &&Subscription| session.subscription(&it.filter).is_none();
-    let size = |it: &Subscription| subscription_bytes(&it.filter);
-    let added: usize = wanted.iter().filter(is_new).map(size).sum();
-    added > 0 && driver.session.footprint().own + added > pressure.connection_bytes_max()
-}
-
-/// Whether the unacknowledged deliveries leave no memory for another one.
-#[inline]
-pub(super) fn is_window_full(driver: &Driver, pressure: Pressure) -> bool {
-    driver.session.inflight_bytes() >= driver.node.memory.inflight_bytes_max(pressure)
-}
-
-/// When to run again, if the connection may be waiting for memory.
-#[inline]
-pub(super) fn retry_at(driver: &Driver, pressure: Pressure, now: Instant) -> Option<Instant> {
-    let is_waiting = pressure.is_short()
-        && (driver.intake == Intake::Paused
-            || driver.inbox.is_sifting()
-            || is_window_full(driver, pressure));
-    is_waiting.then(|| {
-        let clients = driver.node.clients.registry.attached_count();
-        now + RETRY_AFTER.max(RETRY_SPACING * clients as u32)
-    })
-}
-
-/// Publishes what the task holds, for the governor and for operators. Call it before the task sleeps.
-#[inline]
-pub(super) fn report(driver: &mut Driver, pressure: Pressure) {
-    if pressure.level >= Level::Low {
-        drop_caches(driver);
-    }
-    let footprint = driver.session.footprint();
-    let publisher = driver.publisher.as_ref();
-    let submitting = publisher.filter(|_| driver.submitting.is_some());
-    let mut backlog = driver.unread.capacity()
-        + driver.overtaking.as_ref().map_or(0, |it| it.held_bytes())
-        + submitting.map_or(0, |it| it.submitted_bytes)
-        + driver.subscribing.held_bytes()
-        + driver.history.as_ref().map_or(0, |it| it.held_bytes())
-        + driver.inbox.retained_bytes()
-        + driver.session.inflight_bytes()
-        + driver.out.buffer.len();
-    if pressure.limits_sockets {
-        backlog += limit_socket(&driver.socket);
-    }
-    let identity = driver.permissions.as_ref().map(|it| it.identity());
-    let rules = identity.and_then(|it| it.subject.own_rules.as_ref());
-    let rule_bytes = rules.map_or(0, |it| it.rules.len() * RULE_BYTES);
-    let lasting = footprint.own + footprint.memberships + rule_bytes;
-    driver.handle.set_footprint(backlog, lasting);
-    let inflight = driver.session.session().map_or(0, |it| it.inflight_len());
-    driver.handle.set_inflight(inflight);
-}
-
-/// The caches of a publisher's topics can take 200 KiB, which small messages fill without a pause.
-#[cold]
-fn drop_caches(driver: &mut Driver) {
-    if let Some(publisher) = &mut driver.publisher {
-        publisher.deliverer.shrink();
-    }
-    if let Some(permissions) = &mut driver.permissions {
-        permissions.shrink();
+    /// The caches of a publisher's topics can take 200 KiB, which small messages fill without a pause.
+    #[cold]
+    fn drop_caches(&mut self) {
+        if let Some(publisher) = &mut self.publisher {
+            publisher.deliverer.shrink();
+        }
+        if let Some(permissions) = &mut self.permissions {
+            permissions.shrink();
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Instant;
 use magpie_codec::{Connect, Packet, PacketId, ReasonCode};
 use magpie_failpoint::fail_point;
 use magpie_inbox::{Done, Inbox, ShareDone};
-use magpie_session::{Answer, Note, Outcome, Output, Ticket, Token};
+use magpie_session::{Answer, CloseCause, Note, Outcome, Output, Subscription, Ticket, Token};
 use magpie_state::{CloseKind, Record};
 use tracing::{debug, trace};
 
@@ -31,33 +31,7 @@ impl Driver {
 
     fn act(&mut self, output: Output, now: Instant) {
         match output {
-            Output::Send(packet) => {
-                fail_point!("send", self.handle.about());
-                match &packet {
-                    Packet::PubAck(_) | Packet::PubRec(_) => {
-                        if let Some(publisher) = self.ensure_publisher() {
-                            let timer = publisher.timer.get_or_insert_default();
-                            timer.handle_acknowledgement();
-                        }
-                    }
-                    Packet::ConnAck(it) if !it.reason.is_error() => {
-                        self.is_accepted = true;
-                        if let Some(persistent) = &mut self.persistent {
-                            persistent.accept(&self.node.cluster);
-                        }
-                        if let Some(opening) = self.opening.take() {
-                            opening.accept(&self.node.metrics.connect_duration);
-                        }
-                        if self.session.wants_caught_up() {
-                            confirmations::await_queue(self);
-                        }
-                    }
-                    Packet::SubAck(it) => confirmations::note_suback(self, it, now),
-                    _ => {}
-                }
-                self.out
-                    .send(&self.node, &self.handle, &self.session, &packet);
-            }
+            Output::Send(packet) => self.send(&packet, now),
             Output::Deliver { header, message } => {
                 fail_point!("send.publish", self.handle.about());
                 self.out
@@ -81,17 +55,6 @@ impl Driver {
                 answered_as,
                 message,
             } => {
-                self.ensure_publisher();
-                let traces = &self.node.access.traces;
-                if traces.is_on() {
-                    let head = Head {
-                        qos,
-                        retain,
-                        dup: false,
-                        packet_id: answered_as,
-                    };
-                    traces.message(&self.handle, From::Client, head, &message);
-                }
                 let outgoing = Outgoing {
                     ticket,
                     qos,
@@ -107,12 +70,7 @@ impl Driver {
                         .as_ref()
                         .is_some_and(|it| it.is_history_exempt()),
                 };
-                if is_request(outgoing.message.topic.as_str()) {
-                    return self.request_history(&outgoing, now);
-                }
-                if let Some(mut publishing) = self.publishing() {
-                    publishing.accept(outgoing, now);
-                }
+                self.receive(outgoing, answered_as, now);
             }
             Output::OverLimit {
                 ticket,
@@ -134,48 +92,20 @@ impl Driver {
                 ticket,
                 packet_id,
                 token,
-            } => {
-                if let (Some(persistent), Some(session)) =
-                    (&mut self.persistent, self.session.session())
-                {
-                    let binding = Inbox::binding(packet_id, token)
-                        .unwrap_or_else(|| persistent.direct_binding(packet_id, session));
-                    persistent.qos2.bind(ticket, binding);
-                } else {
-                    self.session.handle_answer(ticket, Answer::Bound, now);
-                }
-            }
+            } => self.bind(ticket, packet_id, token, now),
             Output::Receipt { token, message } => {
-                confirmations::note_accepted(self, token, &message)
+                self.confirmations
+                    .note_accepted(&self.node.cluster, &self.handle, token, &message);
             }
             Output::Received {
                 ticket,
                 packet_id,
                 token,
-            } => confirmations::step(self, token, Step::Received(ticket, packet_id)),
+            } => self.step_after_receipt(token, Step::Received(ticket, packet_id)),
             Output::Subscribe {
                 ticket,
-                mut subscriptions,
-            } => {
-                for subscription in &subscriptions {
-                    self.notices().hint_at_foreign_filter(&subscription.filter);
-                }
-                let denied = self.permissions.as_mut().map_or_else(Vec::new, |it| {
-                    it.refuse_filters(&self.node.access, &self.handle, &mut subscriptions)
-                });
-                if subscriptions.is_empty() {
-                    let reasons = vec![ReasonCode::NotAuthorized; denied.len()];
-                    let answer = Answer::Subscribed(reasons);
-                    return self.session.handle_answer(ticket, answer, now);
-                }
-                if memory::refuses_subscriptions(self, &subscriptions) {
-                    self.node.memory.note(Action::RefuseSubscription, 1);
-                    let count = subscriptions.len() + denied.len();
-                    let answer = Answer::Subscribed(vec![ReasonCode::QuotaExceeded; count]);
-                    return self.session.handle_answer(ticket, answer, now);
-                }
-                self.subscribing.subscribe(ticket, subscriptions, denied);
-            }
+                subscriptions,
+            } => self.subscribe(ticket, subscriptions, now),
             Output::Unsubscribe { ticket, filters } => {
                 if let Some(permissions) = &mut self.permissions {
                     permissions.unsubscribed(&filters);
@@ -187,54 +117,150 @@ impl Driver {
                     waiters.changes.finish(number, outcome);
                 }
             }
-            Output::Delivered { token, outcome } => {
-                match outcome {
-                    Outcome::Acknowledged | Outcome::Refused(_) => {
-                        if let Some(persistent) = &mut self.persistent {
-                            persistent.handle_acknowledgement(&self.node.cluster);
-                        }
-                        self.ack_window.handle_acknowledged(now)
-                    }
-                    // It never crossed the link.
-                    Outcome::Expired | Outcome::TooLarge => _ = self.ack_window.forget_one(),
-                }
-                confirmations::step(self, token, Step::Done(token));
-                self.count_outcome(outcome);
-            }
+            Output::Delivered { token, outcome } => self.delivered(token, outcome, now),
             Output::Note(note) => self.count_note(note),
             Output::Close {
                 cause,
                 will_discarded,
                 session_expiry_s,
-            } => {
-                self.history = None;
-                // Otherwise `end` waits for the verdicts.
-                if !self.subscribing.has_checks()
-                    && let Some(mut publishing) = self.publishing()
-                {
-                    for outgoing in publishing.subscribing.take_held() {
-                        publishing.publish_held(outgoing, now);
-                    }
+            } => self.close(cause, will_discarded, session_expiry_s, now),
+        }
+    }
+
+    fn send(&mut self, packet: &Packet, now: Instant) {
+        fail_point!("send", self.handle.about());
+        match packet {
+            Packet::PubAck(_) | Packet::PubRec(_) => {
+                if let Some(publisher) = self.ensure_publisher() {
+                    let timer = publisher.timer.get_or_insert_default();
+                    timer.handle_acknowledgement();
                 }
-                let access = &self.node.access;
-                let permissions = self.permissions.as_mut();
-                let forbids_will =
-                    permissions.is_some_and(|permissions| permissions.forbids_will(access));
-                self.end = Some(End {
-                    cause,
-                    close_kind: if !self.is_accepted {
-                        // The pending Will Message of the previous connection stays pending.
-                        CloseKind::Unused
-                    } else if forbids_will {
-                        CloseKind::Clean
-                    } else {
-                        CloseKind::Unclean
-                    },
-                    has_left: self.is_accepted && will_discarded,
-                    session_expiry_s: self.is_accepted.then_some(session_expiry_s),
-                });
+            }
+            Packet::ConnAck(it) if !it.reason.is_error() => {
+                self.is_accepted = true;
+                if let Some(persistent) = &mut self.persistent {
+                    persistent.accept(&self.node.cluster);
+                }
+                if let Some(opening) = self.opening.take() {
+                    opening.accept(&self.node.metrics.connect_duration);
+                }
+                if self.session.wants_caught_up() {
+                    self.confirmations.await_queue(&self.session);
+                }
+            }
+            Packet::SubAck(it) => self.confirmations.note_suback(&mut self.session, it, now),
+            _ => {}
+        }
+        self.out
+            .send(&self.node, &self.handle, &self.session, packet);
+    }
+
+    /// Takes a message from the client. `answered_as` is the Packet Identifier of its PUBLISH.
+    fn receive(&mut self, outgoing: Outgoing, answered_as: Option<PacketId>, now: Instant) {
+        self.ensure_publisher();
+        let traces = &self.node.access.traces;
+        if traces.is_on() {
+            let head = Head {
+                qos: outgoing.qos,
+                retain: outgoing.retain,
+                dup: false,
+                packet_id: answered_as,
+            };
+            traces.message(&self.handle, From::Client, head, &outgoing.message);
+        }
+        if is_request(outgoing.message.topic.as_str()) {
+            return self.request_history(&outgoing, now);
+        }
+        if let Some(mut publishing) = self.publishing() {
+            publishing.accept(outgoing, now);
+        }
+    }
+
+    /// A persistent session commits the packet id of a QoS 2 delivery before the message is sent.
+    fn bind(&mut self, ticket: Ticket, packet_id: PacketId, token: Token, now: Instant) {
+        if let (Some(persistent), Some(session)) = (&mut self.persistent, self.session.session()) {
+            let binding = Inbox::binding(packet_id, token)
+                .unwrap_or_else(|| persistent.direct_binding(packet_id, session));
+            persistent.qos2.bind(ticket, binding);
+        } else {
+            self.session.handle_answer(ticket, Answer::Bound, now);
+        }
+    }
+
+    fn subscribe(&mut self, ticket: Ticket, mut subscriptions: Vec<Subscription>, now: Instant) {
+        for subscription in &subscriptions {
+            self.notices().hint_at_foreign_filter(&subscription.filter);
+        }
+        let denied = self.permissions.as_mut().map_or_else(Vec::new, |it| {
+            it.refuse_filters(&self.node.access, &self.handle, &mut subscriptions)
+        });
+        if subscriptions.is_empty() {
+            let reasons = vec![ReasonCode::NotAuthorized; denied.len()];
+            let answer = Answer::Subscribed(reasons);
+            return self.session.handle_answer(ticket, answer, now);
+        }
+        if self.refuses_subscriptions(&subscriptions) {
+            self.node.memory.note(Action::RefuseSubscription, 1);
+            let count = subscriptions.len() + denied.len();
+            let answer = Answer::Subscribed(vec![ReasonCode::QuotaExceeded; count]);
+            return self.session.handle_answer(ticket, answer, now);
+        }
+        self.subscribing.subscribe(ticket, subscriptions, denied);
+    }
+
+    fn delivered(&mut self, token: Token, outcome: Outcome, now: Instant) {
+        match outcome {
+            Outcome::Acknowledged | Outcome::Refused(_) => {
+                if let Some(persistent) = &mut self.persistent {
+                    persistent.handle_acknowledgement(&self.node.cluster);
+                }
+                self.ack_window.handle_acknowledged(now)
+            }
+            // It never crossed the link.
+            Outcome::Expired | Outcome::TooLarge => _ = self.ack_window.forget_one(),
+        }
+        self.step_after_receipt(token, Step::Done(token));
+        match outcome {
+            Outcome::Acknowledged => {}
+            Outcome::Refused(reason) => debug!(?reason, "the client refused a message"),
+            Outcome::TooLarge => self.node.metrics.dropped.count(DropCause::TooLarge, 1),
+            Outcome::Expired => self.node.metrics.dropped.count(DropCause::Expired, 1),
+        }
+    }
+
+    /// Records how the connection ends. The task leaves its loop after this round.
+    fn close(
+        &mut self,
+        cause: CloseCause,
+        will_discarded: bool,
+        session_expiry_s: u32,
+        now: Instant,
+    ) {
+        self.history = None;
+        // Otherwise `end` waits for the verdicts.
+        if !self.subscribing.has_checks()
+            && let Some(mut publishing) = self.publishing()
+        {
+            for outgoing in publishing.subscribing.take_held() {
+                publishing.publish_held(outgoing, now);
             }
         }
+        let access = &self.node.access;
+        let permissions = self.permissions.as_mut();
+        let forbids_will = permissions.is_some_and(|permissions| permissions.forbids_will(access));
+        self.end = Some(Box::new(End {
+            cause,
+            close_kind: if !self.is_accepted {
+                // The pending Will Message of the previous connection stays pending.
+                CloseKind::Unused
+            } else if forbids_will {
+                CloseKind::Clean
+            } else {
+                CloseKind::Unclean
+            },
+            has_left: self.is_accepted && will_discarded,
+            session_expiry_s: self.is_accepted.then_some(session_expiry_s),
+        }));
     }
 
     /// Records what the task needs of a CONNECT.
@@ -254,7 +280,7 @@ impl Driver {
     fn release(&mut self, ticket: Ticket, packet_id: PacketId, known: bool, now: Instant) {
         if !known {
             // No counted PUBLISH precedes this PUBREL.
-            self.count_request(0, now);
+            self.rate.count_request(&self.node, 0, now);
         }
         self.ensure_publisher();
         let (Some(publisher), Some(persistent)) = (&mut self.publisher, &self.persistent) else {
@@ -300,15 +326,6 @@ impl Driver {
             };
             let context = self.node.subscribe_context(&self.handle, Some(persistent));
             self.subscribing.note(context, record);
-        }
-    }
-
-    fn count_outcome(&self, outcome: Outcome) {
-        match outcome {
-            Outcome::Acknowledged => {}
-            Outcome::Refused(reason) => debug!(?reason, "the client refused a message"),
-            Outcome::TooLarge => self.node.metrics.dropped.count(DropCause::TooLarge, 1),
-            Outcome::Expired => self.node.metrics.dropped.count(DropCause::Expired, 1),
         }
     }
 

@@ -14,11 +14,10 @@ use magpie_failpoint::fail_point;
 use magpie_session::Eviction;
 use tokio_util::io::poll_read_buf;
 
-use super::buffer_pool;
 use super::memory::{self, Intake};
 use super::read_buffer::{COPIED_BYTES_MAX, ReadBuffer};
 use super::will::WillTopic;
-use super::{Driver, Opening, Pause};
+use super::{Driver, Opening, Pause, buffer_pool};
 use crate::abandoned;
 use crate::limits::publish_rate::RateVerdict;
 use crate::limits::token_bucket::TokenBucket;
@@ -33,9 +32,9 @@ impl Driver {
         pressure: Pressure,
         now: Instant,
     ) -> bool {
-        let was_paused = self.intake == Intake::Paused;
+        let was_paused = self.input.intake == Intake::Paused;
         if was_paused {
-            self.intake = Intake::Heavy;
+            self.input.intake = Intake::Heavy;
         }
         if self.end.is_some() || self.submitting.is_some() || !self.out.can_write(&self.node) {
             return false;
@@ -46,31 +45,26 @@ impl Driver {
         if !self.may_take(now) {
             return self.poll_urgent(cx, now);
         }
-        if !self.is_stalled
-            && let Some(overtaking) = &mut self.overtaking
-        {
-            if !overtaking.release(&mut self.unread, buffer_pool::READ_BYTES) {
-                self.overtaking = None;
-            }
-            self.is_stalled = true;
-        }
-        if self.is_stalled {
-            let mut buffer = ReadBuffer::of(std::mem::take(&mut self.unread));
+        self.input.release_overtaken();
+        if self.input.is_stalled {
+            let mut buffer = ReadBuffer::of(std::mem::take(&mut self.input.unread));
             self.decode(&mut buffer.bytes, now);
-            self.unread = buffer.close();
+            self.input.unread = buffer.close();
             return true;
         }
-        let bytes_max = memory::bytes_to_read(self, was_paused, pressure);
+        let bytes_max =
+            self.input
+                .bytes_to_read(&self.node.memory, &self.socket, was_paused, pressure);
         if bytes_max == 0 {
             return false;
         }
-        let announced = self.decoder.announced_bytes(&self.unread);
-        let mut buffer = ReadBuffer::open(&mut self.unread, announced, pressure.is_short());
+        let announced = self.input.announced_bytes();
+        let mut buffer = ReadBuffer::open(&mut self.input.unread, announced, pressure.is_short());
         let mut limited = (&mut buffer.bytes).limit(bytes_max);
         let bytes = match poll_read_buf(Pin::new(&mut self.socket), cx, &mut limited) {
             Poll::Pending => {
-                self.unread = buffer.close();
-                memory::note_read(self, 0);
+                self.input.unread = buffer.close();
+                self.input.note_read(&self.node.memory, 0);
                 return false;
             }
             Poll::Ready(Ok(0) | Err(_)) => {
@@ -83,9 +77,9 @@ impl Driver {
                 bytes
             }
         };
-        self.unread = buffer.close();
-        memory::note_read(self, bytes);
-        if memory::has_excessive_connect(self, pressure) {
+        self.input.unread = buffer.close();
+        self.input.note_read(&self.node.memory, bytes);
+        if self.has_excessive_connect(pressure) {
             self.node.memory.note(Action::RefuseConnection, 1);
             self.evict(Eviction::MemoryShort, now);
         }
@@ -94,32 +88,17 @@ impl Driver {
 
     /// Reads ahead while the client is throttled, and handles only its AUTH and PINGREQ packets. Returns whether it made progress.
     fn poll_urgent(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
-        if self.was_too_fast || self.oversized.is_some() || self.throttled_until(now).is_none() {
+        if self.rate.was_too_fast
+            || self.input.oversized.is_some()
+            || self.throttled_until(now).is_none()
+        {
             return false;
         }
-        // A client can make the node hold as much with one incomplete packet.
         let share = self.node.memory.pressure().connection_bytes_max();
-        let bytes_max = self.decoder.limits().packet_bytes_max.min(share);
-        let mut urgent = match &mut self.overtaking {
-            None => {
-                self.is_stalled = false;
-                let unread = std::mem::take(&mut self.unread);
-                self.overtaking.insert(Box::default()).feed(&unread)
-            }
-            Some(overtaking) if overtaking.wants_bytes(bytes_max) => {
-                let mut buffer = buffer_pool::take_read();
-                let read = poll_read_buf(Pin::new(&mut self.socket), cx, &mut buffer);
-                let urgent = overtaking.feed(&buffer);
-                buffer_pool::give_read(buffer);
-                // The end of the stream is read again after the held packets.
-                if !matches!(read, Poll::Ready(Ok(1..))) {
-                    return false;
-                }
-                urgent
-            }
-            Some(_) => return false,
+        let Some(mut urgent) = self.input.read_urgent(cx, &mut self.socket, share) else {
+            return false;
         };
-        while let Some(decoded) = self.decoder.decode(&mut urgent).transpose() {
+        while let Some(decoded) = self.input.decoder.decode(&mut urgent).transpose() {
             match decoded {
                 Ok(packet) => {
                     self.note_packet(&packet, now);
@@ -141,14 +120,14 @@ impl Driver {
             return false;
         }
         let is_abandoned =
-            abandoned::after_reading(&mut self.socket, &mut self.unread, &self.handle, now);
-        self.is_stalled |= !self.unread.is_empty();
+            abandoned::after_reading(&mut self.socket, &mut self.input.unread, &self.handle, now);
+        self.input.is_stalled |= !self.input.unread.is_empty();
         is_abandoned
     }
 
     fn decode(&mut self, buffer: &mut BytesMut, now: Instant) {
-        self.is_stalled = false;
-        if self.rates_revision != self.node.current.rates_revision() {
+        self.input.is_stalled = false;
+        if self.rate.revision != self.node.current.rates_revision() {
             self.renew_rates(now);
         }
         // One timestamp serves all packets of this read.
@@ -158,14 +137,18 @@ impl Driver {
         }
         while self.end.is_none() {
             if !self.session.wants_packets() || !self.may_take(now) || self.pause.holds(buffer) {
-                self.is_stalled = !buffer.is_empty();
+                self.input.is_stalled = !buffer.is_empty();
                 return;
             }
             let unread = buffer.len();
-            match self.decoder.decode(buffer) {
+            match self.input.decoder.decode(buffer) {
                 Ok(Some(packet)) => {
                     self.note_packet(&packet, now);
-                    if self.rate.is_some() && self.count_packet(&packet, unread - buffer.len(), now)
+                    let bytes = unread - buffer.len();
+                    if self.rate.is_limited()
+                        && self
+                            .rate
+                            .count_packet(&self.node, &self.session, &packet, bytes, now)
                     {
                         return self.discard(packet);
                     }
@@ -179,7 +162,7 @@ impl Driver {
                     }
                     return;
                 }
-                Err(error) if self.lets_pass(&error, buffer) => {
+                Err(error) if self.input.lets_pass(&self.session, &error, buffer) => {
                     if !self.pass_over(buffer, now) {
                         return;
                     }
@@ -203,72 +186,23 @@ impl Driver {
     /// Replaces the rate limiters after a reload.
     #[cold]
     fn renew_rates(&mut self, now: Instant) {
-        self.rates_revision = self.node.current.rates_revision();
-        let config = self.node.current.get();
+        self.rate.revision = self.node.current.rates_revision();
         if let Some(permissions) = &self.permissions {
-            self.rate = config
-                .session
-                .rate(&permissions.identity().extras.limits, now);
+            self.rate.renew(&self.node, permissions.identity(), now);
         }
         if let Some(history) = &mut self.history {
+            let config = self.node.current.get();
             history.rate = TokenBucket::new(config.history.requests_per_second.into(), now);
             history.marks.rate = history.rate;
         }
     }
 
-    /// Counts a packet of this size. Returns the same as [`is_too_fast`](Self::is_too_fast).
-    fn count_packet(&mut self, packet: &Packet, bytes: usize, now: Instant) -> bool {
-        let Packet::Publish(publish) = packet else {
-            if let Packet::Subscribe(_) | Packet::Unsubscribe(_) = packet {
-                self.count_request(bytes, now);
-            }
-            return false;
-        };
-        let topic = self.session.topic_of(publish).map_or("", |it| it.as_str());
-        // Requests to `$history/` and `$chats/` have a rate of their own.
-        let is_request = crate::auth::reserved_topics::is_request(topic);
-        if !self.node.current.counts_packets() {
-            return self.is_too_fast(u64::from(!is_request), publish.payload.len(), now);
-        }
-        // A record also has the client id, and the topic that an alias stands for.
-        let aliased = publish.topic.as_ref().map_or(topic.len(), |_| 0);
-        let bytes = bytes + aliased + self.session.client_id().map_or(0, |it| it.len());
-        if is_request {
-            self.count_request(bytes, now);
-            return false;
-        }
-        self.is_too_fast(1, bytes, now)
-    }
-
-    /// Counts a packet that is no message but can cause a write, if whole packets count.
-    pub(super) fn count_request(&mut self, bytes: usize, now: Instant) {
-        if let Some(rate) = &mut self.rate
-            && self.node.current.counts_packets()
-            && rate.count_request(bytes, now)
-        {
-            self.node.metrics.rate_exceeded.increment(1);
-        }
-    }
-
-    /// Counts against the client's rate limits. Returns true if the message is rejected and the connection must close.
-    pub(super) fn is_too_fast(&mut self, messages: u64, bytes: usize, now: Instant) -> bool {
-        let verdict = match &mut self.rate {
-            Some(rate) => rate.count(messages, bytes, now),
-            None => return false,
-        };
-        if verdict != RateVerdict::WithinLimit {
-            self.node.metrics.rate_exceeded.increment(1);
-        }
-        self.was_too_fast |= verdict == RateVerdict::Disconnect;
-        self.was_too_fast
-    }
-
     /// Disconnects a client that exceeded its rate limit, once its earlier messages are acknowledged. Otherwise it would resend them on every new
     /// connection and never make progress.
     pub(super) fn end_for_rate(&mut self, now: Instant) -> bool {
-        let is_due = self.was_too_fast && self.unanswered == 0 && self.subscribing.is_idle();
+        let is_due = self.rate.was_too_fast && self.unanswered == 0 && self.subscribing.is_idle();
         if is_due {
-            self.was_too_fast = false;
+            self.rate.was_too_fast = false;
             self.evict(Eviction::RateTooHigh, now);
         }
         is_due
@@ -276,9 +210,9 @@ impl Driver {
 
     /// Whether a pause, the rate limits, and the limits on held messages and open marks, allow another packet.
     pub(super) fn may_take(&self, now: Instant) -> bool {
-        !self.was_too_fast
+        !self.rate.was_too_fast
             && self.pause != Pause::Holding
-            && self.intake != Intake::Paused
+            && self.input.intake != Intake::Paused
             && self.throttled_until(now).is_none()
             && !self.subscribing.is_full()
             && (self.history.as_ref())
@@ -290,7 +224,7 @@ impl Driver {
             .history
             .as_ref()
             .and_then(|it| it.marks.paused_until(now));
-        of_marks.max(self.rate.as_ref().and_then(|it| it.paused_until(now)))
+        of_marks.max(self.rate.paused_until(now))
     }
 
     fn note_packet(&mut self, packet: &Packet, now: Instant) {
@@ -300,7 +234,9 @@ impl Driver {
                 return self.received.count(publish.qos, publish.payload.len());
             }
             Packet::Connect(connect) => self.note_connect(connect),
-            Packet::Subscribe(subscribe) => super::confirmations::note_subscribe(self, subscribe),
+            Packet::Subscribe(subscribe) => {
+                self.confirmations.note_subscribe(&self.session, subscribe)
+            }
             _ => {}
         }
         if let (Some(opening), Packet::Connect(_) | Packet::Auth(_)) = (&mut self.opening, packet) {

@@ -1,9 +1,12 @@
 //! Encodes, traces and counts the packets for the client, and limits how many bytes wait for it.
 
 use std::num::NonZeroU32;
+use std::task::{Context, Poll};
+use std::time::Instant;
 
 use magpie_codec::{EncodeError, Message, Packet, PublishHeader, publish_bytes};
 use magpie_session::Connection;
+use magpie_transport::Stream;
 use tracing::{debug, trace};
 
 use super::Shared;
@@ -22,6 +25,9 @@ pub(crate) struct Writer {
     pub(super) buffer: WriteBuffer,
     pub(super) ahead: WriteAhead,
     pub(super) sent: Tally,
+    /// A write failed, so output is discarded. Packets that the client has already sent are still
+    /// read.
+    pub(super) has_failed: bool,
     /// The unused part of [`NOTICE_RESERVE`].
     spare_notices: u8,
 }
@@ -32,6 +38,7 @@ impl Writer {
             buffer: WriteBuffer::default(),
             ahead: WriteAhead::new(),
             sent: Tally::default(),
+            has_failed: false,
             spare_notices: NOTICE_RESERVE,
         }
     }
@@ -42,6 +49,42 @@ impl Writer {
 
     pub(super) fn can_deliver(&self, node: &Shared) -> bool {
         self.ahead.allows(self.buffer.len()) && self.can_write(node)
+    }
+
+    /// Writes to the socket. Returns whether that lets other work continue.
+    pub(super) fn poll_flush(
+        &mut self,
+        cx: &mut Context<'_>,
+        node: &Shared,
+        socket: &mut Stream,
+        session: &mut Connection,
+        now: Instant,
+    ) -> bool {
+        if self.has_failed {
+            self.buffer.clear();
+            return false;
+        }
+        if self.buffer.is_empty() && !socket.needs_flush() && self.can_deliver(node) {
+            return false;
+        }
+        let could_write = self.can_write(node);
+        let could_deliver = self.can_deliver(node);
+        let bytes_before = self.buffer.len();
+        let flushed = self.buffer.poll_flush(cx, socket);
+        self.ahead.handle_write(bytes_before, flushed.is_ready());
+        if let Poll::Ready(Err(_)) = flushed {
+            // The client's last packets may still be unread. The connection closes when reading reaches the end of the stream.
+            self.has_failed = true;
+            self.buffer.clear();
+            return true;
+        }
+        if !could_write && self.buffer.len() < bytes_before {
+            // Reading is paused by a full write buffer, but the client is consuming our writes, so its Keep Alive restarts. A client that consumes
+            // nothing for that long times out.
+            session.set_reading_paused(true, now);
+        }
+        // Work that waited for the write buffer can continue.
+        (!could_write && self.can_write(node)) || (!could_deliver && self.can_deliver(node))
     }
 
     pub(super) fn send(
