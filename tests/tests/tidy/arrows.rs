@@ -11,7 +11,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("platform", &[]),
     ("failpoint", &[]),
     ("metrics", &[]),
-    ("audit", &["failpoint", "metrics", "platform"]),
+    ("task", &["failpoint", "platform"]),
+    ("audit", &["failpoint", "metrics", "platform", "task"]),
     ("clock", &["failpoint"]),
     ("codec", &[]),
     ("config", &[]),
@@ -24,7 +25,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "auth",
         &[
-            "access", "clock", "codec", "config", "dial", "metrics", "tls",
+            "access", "clock", "codec", "config", "dial", "metrics", "task", "tls",
         ],
     ),
     ("client", &["codec", "framing", "tls"]),
@@ -32,7 +33,6 @@ const ARROWS: &[(&str, &[&str])] = &[
         "sink",
         &["client", "clock", "codec", "dial", "failpoint", "tls"],
     ),
-    ("task", &["failpoint", "platform"]),
     (
         "transport",
         &["config", "dial", "framing", "platform", "task", "tls"],

@@ -6,7 +6,9 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use magpie_task::Throttle;
 
 use crate::event::Line;
 
@@ -49,7 +51,7 @@ pub(crate) struct AuditFile {
     file: File,
     /// The same file, unless it is a pipe or a device, or may not be read.
     reader: Option<File>,
-    warned_at: Option<Instant>,
+    warnings: Throttle,
 }
 
 impl AuditFile {
@@ -58,7 +60,7 @@ impl AuditFile {
             path: path.to_owned(),
             file: append_to(path)?,
             reader: reader_of(path),
-            warned_at: None,
+            warnings: Throttle::new(WARN_EVERY),
         })
     }
 
@@ -122,11 +124,7 @@ impl AuditFile {
             return;
         };
         lost();
-        let is_time = self
-            .warned_at
-            .is_none_or(|warned_at| warned_at.elapsed() >= WARN_EVERY);
-        if is_time {
-            self.warned_at = Some(Instant::now());
+        if self.warnings.admits() {
             tracing::error!(%error, path = %self.path.display(), "cannot write the audit log, lines are lost");
         }
     }

@@ -17,7 +17,7 @@ pub use background::spawn_background;
 pub use backoff::Backoff;
 pub use deadline::deadline;
 pub use live::Live;
-pub use long_work::{WAKES_PER_STEP, give_way, off_worker, visit_clients};
+pub use long_work::{WAKES_PER_STEP, give_way, off_worker, scan, visit_clients};
 pub use opaque_arc::OpaqueArc;
 pub use spawn::{spawn, spawn_blocking};
 pub use throttle::Throttle;

@@ -11,6 +11,16 @@ const VISITED_ON_WORKER_MAX: Size<usize> = Size::new(4096, "queue page", 2);
 /// The most tasks to wake between two calls of [`give_way`]. That call lets each of them run several times, so the run queue cannot grow.
 pub const WAKES_PER_STEP: usize = 256;
 
+/// Visits a large table in steps, and lets other tasks run between them. Each `step` gets a cursor
+/// and returns the next one, or `None` if it was the last. A step cannot await, so it holds no lock
+/// during a pause.
+pub async fn scan<C>(mut cursor: C, mut step: impl FnMut(C) -> Option<C>) {
+    while let Some(next) = step(cursor) {
+        cursor = next;
+        tokio::task::yield_now().await;
+    }
+}
+
 /// Lets the tasks that are ready run first. A single yield would not wait for those that have overflowed into the runtime's global queue.
 pub async fn give_way() {
     let metrics = Handle::current().metrics();

@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Admits one event per interval, or one for each subject `K`.
+#[derive(Debug)]
 pub struct Throttle<K = ()> {
     interval: Duration,
     /// The subjects that were admitted within the interval. They are few, so this is a list.

@@ -14,6 +14,7 @@ use hyper::StatusCode;
 use hyper::header::HeaderValue;
 use magpie_access::{KeyHash, Subject};
 use magpie_config::Problem;
+use magpie_task::Throttle;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -23,7 +24,6 @@ use tracing::{debug, info, warn};
 
 use crate::identity::Decision;
 use crate::proven::{Key, Proven};
-use crate::turn::Turns;
 use crate::web::Web;
 use crate::{AuthConfig, By, Error, Extras, Identity, Refusal, Request, own_rules};
 
@@ -41,11 +41,11 @@ pub(crate) struct Hook {
     token: Mutex<Token>,
     timeout: Duration,
     places: Semaphore,
-    turns: Turns,
+    /// One permit for each request that has a place or waits for one.
+    turns: Semaphore,
     /// Set while the service fails, so that an outage is logged once.
     is_down: AtomicBool,
-    /// When the last warning about an invalid ACL was logged.
-    warned_at: Mutex<Option<Instant>>,
+    acl_warnings: Throttle,
     answers: Proven<Decision>,
 }
 
@@ -103,15 +103,16 @@ impl Hook {
         for warning in &token.warnings {
             warn!("{warning}");
         }
+        let turns = config.http_queue.saturating_add(config.http_concurrency);
         Ok(Some(Self {
             web: web.clone(),
             url,
             token: Mutex::new(token),
             timeout: config.http_timeout,
             places: Semaphore::new(config.http_concurrency.min(Semaphore::MAX_PERMITS)),
-            turns: Turns::new(config.http_queue.saturating_add(config.http_concurrency)),
+            turns: Semaphore::new(turns.min(Semaphore::MAX_PERMITS)),
             is_down: AtomicBool::new(false),
-            warned_at: Mutex::default(),
+            acl_warnings: Throttle::new(WARN_EVERY),
             answers: Proven::new(config.http_cache, CACHE_ENTRIES),
         }))
     }
@@ -137,9 +138,8 @@ impl Hook {
         {
             return known;
         }
-        let _turn = match self.turns.take() {
-            Ok(turn) => turn,
-            Err(refusal) => return Decision::Refuse(refusal),
+        let Ok(_turn) = self.turns.try_acquire() else {
+            return Decision::Refuse(Refusal::Busy);
         };
         self.web.found(&self.url).await;
         // The time in the queue counts towards the timeout.
@@ -180,9 +180,7 @@ impl Hook {
                 Refusal::Unavailable
             }
             Failure::Rules(error) => {
-                let mut warned_at = self.warned_at.lock();
-                if warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
-                    *warned_at = Some(Instant::now());
+                if self.acl_warnings.admits() {
                     warn!(
                         client = ?request.client_id,
                         what = ?error.to_string(),

@@ -22,7 +22,6 @@ mod publish_check;
 mod refusal;
 mod scram;
 mod sso;
-mod turn;
 mod web;
 
 pub use certificate::NameSource;

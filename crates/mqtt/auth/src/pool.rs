@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 
-use crate::turn::Turns;
 use crate::{AuthConfig, Refusal};
 
 /// Work takes the place of one thread for each such amount of memory, so that costly imported
@@ -17,7 +16,8 @@ const BYTES_PER_THREAD: u64 = 64 << 20;
 pub(crate) struct Pool {
     threads: Arc<Semaphore>,
     threads_max: u64,
-    turns: Turns,
+    /// One permit for each piece of work that waits or runs.
+    turns: Semaphore,
 }
 
 impl Pool {
@@ -30,7 +30,7 @@ impl Pool {
         Self {
             threads: Arc::new(Semaphore::new(threads)),
             threads_max: threads as u64,
-            turns: Turns::new(config.password_queue),
+            turns: Semaphore::new(config.password_queue.min(Semaphore::MAX_PERMITS)),
         }
     }
 
@@ -51,7 +51,7 @@ impl Pool {
         bytes: u64,
         work: impl FnOnce() -> R + Send + 'static,
     ) -> Result<R, Refusal> {
-        let _turn = self.turns.take()?;
+        let _turn = self.turns.try_acquire().map_err(|_| Refusal::Busy)?;
         let places = bytes.div_ceil(BYTES_PER_THREAD).clamp(1, self.threads_max);
         let permit = Arc::clone(&self.threads)
             .acquire_many_owned(places as u32)
@@ -65,8 +65,8 @@ impl Pool {
 
     /// As many turns as there are.
     #[cfg(test)]
-    pub(crate) fn all_turns(&self) -> Vec<crate::turn::Turn<'_>> {
-        std::iter::from_fn(|| self.turns.take().ok()).collect()
+    pub(crate) fn all_turns(&self) -> Vec<tokio::sync::SemaphorePermit<'_>> {
+        std::iter::from_fn(|| self.turns.try_acquire().ok()).collect()
     }
 }
 

@@ -7,7 +7,7 @@ pub(crate) mod connect_rate;
 pub(crate) mod dropped_publishes;
 pub(crate) mod over_limit;
 pub(crate) mod publish_rate;
-mod recent_buckets;
+mod recent_map;
 pub(crate) mod repeats;
 pub(crate) mod session;
 pub(crate) mod slots;

@@ -17,16 +17,16 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use std::{fmt, io, thread};
 
-use magpie_codec::Text;
-use parking_lot::Mutex;
-use tokio::sync::{Semaphore, watch};
-use tracing::warn;
-
 pub use actions::Action;
 use actions::Actions;
 pub(crate) use census::CONNECTION_BYTES;
 use census::Summary;
+use magpie_codec::Text;
+use magpie_task::Throttle;
+use parking_lot::Mutex;
 pub(crate) use pressure::{Level, Pressure};
+use tokio::sync::{Semaphore, watch};
+use tracing::warn;
 
 /// The interval between samples near the limit.
 const SAMPLE_EVERY: Duration = Duration::from_millis(20);
@@ -346,11 +346,10 @@ fn read_turns(limit_bytes: u64) -> u64 {
 
 /// It also warns, because the governor does not run yet while a node loads its state.
 fn sample_on(budget: &Weak<Budget>) {
-    let mut warn_at = Instant::now();
+    let warnings = Throttle::new(WARN_EVERY);
     while let Some(budget) = budget.upgrade() {
         let used = budget.sample().used_bytes;
-        if budget.pressure().level >= Level::Low && Instant::now() >= warn_at {
-            warn_at = Instant::now() + WARN_EVERY;
+        if budget.pressure().level >= Level::Low && warnings.admits() {
             warn!(
                 used_mib = used >> 20,
                 limit_mib = budget.limit_bytes >> 20,

@@ -41,14 +41,19 @@ pub(crate) async fn serve(
             .map_err(|_| Status::unavailable("the replica has stopped"))?;
     }
     let mut count = 0;
-    let mut counted = request.wants_count.then(String::new);
-    while let Some((filter, after)) = request.filter.as_ref().zip(counted) {
-        let step = COUNT_STEP.get();
-        let (more, last) =
-            group.with_state(|it| it.memberships().count_members(filter, &after, step));
-        count += more as u64;
-        counted = (more == step).then_some(last);
-        tokio::task::yield_now().await;
+    if request.wants_count
+        && let Some(filter) = &request.filter
+    {
+        // The last step is followed by a pause too, before the page is read.
+        magpie_task::scan(Some(String::new()), |counted| {
+            let after = counted?;
+            let step = COUNT_STEP.get();
+            let (more, last) =
+                group.with_state(|it| it.memberships().count_members(filter, &after, step));
+            count += more as u64;
+            Some((more == step).then_some(last))
+        })
+        .await;
     }
     let after = &request.after;
     let limit = request.limit as usize;

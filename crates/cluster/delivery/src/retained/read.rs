@@ -189,14 +189,12 @@ async fn read(
 ) -> Option<Page> {
     let group = applied(groups, partition, at_least, within).await?;
     let mut found = Vec::new();
-    let mut after = after.cloned();
-    loop {
-        after = group.with_state(|state| scan(state, filter, after.as_ref(), &mut found));
-        if after.is_none() {
-            return Some(Page::cut(found));
-        }
-        tokio::task::yield_now().await;
-    }
+    magpie_task::scan(after.cloned(), |after| {
+        let last = group.with_state(|state| scan(state, filter, after.as_ref(), &mut found));
+        last.map(Some)
+    })
+    .await;
+    Some(Page::cut(found))
 }
 
 /// Adds the next matching messages to a page. Returns the topic after which to continue, or `None`

@@ -153,20 +153,19 @@ impl Interest {
         let mut all = Vec::new();
         let mut bytes = 0;
         for is_exact in [false, true] {
-            let mut after = Bound::Unbounded;
-            loop {
+            magpie_task::scan(Bound::Unbounded, |after| {
                 let page = self.table.lock().page(number, is_exact, after);
                 bytes += page.len() * CHANGE_BYTES;
                 bytes += page.iter().map(|it| it.as_str().len()).sum::<usize>();
                 if bytes > bytes_max {
-                    return (None, version);
+                    return None;
                 }
                 all.extend(page.iter().map(|it| change(it, false)));
-                let Some(last) = page.get(STEP.get() - 1) else {
-                    break;
-                };
-                after = Bound::Excluded(last.clone());
-                tokio::task::yield_now().await;
+                page.get(STEP.get() - 1).cloned().map(Bound::Excluded)
+            })
+            .await;
+            if bytes > bytes_max {
+                return (None, version);
             }
         }
         (Some(all), version)

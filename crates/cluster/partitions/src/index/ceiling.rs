@@ -58,11 +58,11 @@ impl PartitionIndex {
         // A follower measures the size too, so that it is ready when it is elected.
         let (mut amounts, mut topics) = (Amounts::default(), 0);
         if self.group.is_leader() && self.size_and_limits().1.is_some() {
-            let mut step = 0;
-            while self.followed.lock().index.add_amounts(step, &mut amounts) {
-                step += 1;
-                tokio::task::yield_now().await;
-            }
+            magpie_task::scan(0, |step| {
+                let has_more = self.followed.lock().index.add_amounts(step, &mut amounts);
+                has_more.then_some(step + 1)
+            })
+            .await;
             topics = self.followed.lock().index.topic_count() as u32;
         }
         let (used, limits) = self.size_and_limits();

@@ -87,13 +87,12 @@ impl PartitionIndex {
     }
 
     async fn visit_kept(&self, filter: Option<&TopicFilter>, mut visit: impl FnMut(KeptTopic<'_>)) {
-        let mut after = None;
-        loop {
-            after = (self.followed.lock().index).visit_kept(filter, after.as_ref(), &mut visit);
-            if after.is_none() {
-                return;
-            }
-            tokio::task::yield_now().await;
-        }
+        magpie_task::scan(None, |after| {
+            let index = &self.followed.lock().index;
+            index
+                .visit_kept(filter, after.as_ref(), &mut visit)
+                .map(Some)
+        })
+        .await;
     }
 }

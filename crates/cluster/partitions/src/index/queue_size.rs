@@ -99,18 +99,14 @@ impl PartitionIndex {
         self.follow(self.group.applied()).await?;
         let filters = of.matcher();
         // The lower bound is exclusive, and the first position of an entry must be included.
-        let mut from = Some(Position(after.0.saturating_sub(1)));
-        while let Some(after) = from {
-            from = self.followed.lock().index.show_waiting(
-                of,
-                &filters,
-                after,
-                upto,
-                PLACES.get(),
-                &mut show,
-            );
-            tokio::task::yield_now().await;
-        }
+        let from = Position(after.0.saturating_sub(1));
+        // The last step is followed by a pause too, because a caller may scan again at once.
+        magpie_task::scan(Some(from), |from| {
+            let after = from?;
+            let index = &self.followed.lock().index;
+            Some(index.show_waiting(of, &filters, after, upto, PLACES.get(), &mut show))
+        })
+        .await;
         Ok(())
     }
 }

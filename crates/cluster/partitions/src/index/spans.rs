@@ -38,21 +38,18 @@ impl PartitionIndex {
         mut visit: impl FnMut(Position),
     ) -> u64 {
         let mut total = 0;
-        let mut after = Position::START;
-        loop {
-            {
-                let followed = self.followed.lock();
-                let mut messages = followed.index.kept_in(spans, after);
-                for _ in 0..PLACES.get() {
-                    let Some(message) = messages.next().filter(|_| total < bytes) else {
-                        return total;
-                    };
-                    visit(message.position);
-                    total += u64::from(message.bytes);
-                    after = message.position;
-                }
+        magpie_task::scan(Position::START, |mut after| {
+            let followed = self.followed.lock();
+            let mut messages = followed.index.kept_in(spans, after);
+            for _ in 0..PLACES.get() {
+                let message = messages.next().filter(|_| total < bytes)?;
+                visit(message.position);
+                total += u64::from(message.bytes);
+                after = message.position;
             }
-            tokio::task::yield_now().await;
-        }
+            Some(after)
+        })
+        .await;
+        total
     }
 }

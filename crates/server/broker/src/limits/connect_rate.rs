@@ -7,8 +7,11 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-use crate::limits::recent_buckets::RecentBuckets;
+use crate::limits::recent_map::RecentMap;
 use crate::limits::token_bucket::TokenBucket;
+
+/// The most addresses in each generation of the table.
+const ADDRESSES_MAX: usize = 16 * 1024;
 
 /// The limits on connections per second, for the node and for each address.
 pub(crate) struct ConnectRates {
@@ -55,20 +58,20 @@ impl ConnectRates {
 /// A client with enough addresses to overflow the table is still bounded by the node's limit.
 struct Addresses {
     per_second: u32,
-    buckets: RecentBuckets<IpAddr>,
+    buckets: RecentMap<IpAddr, TokenBucket, ADDRESSES_MAX>,
 }
 
 impl Addresses {
     fn new(per_second: u32) -> Self {
         Self {
             per_second,
-            buckets: RecentBuckets::default(),
+            buckets: RecentMap::default(),
         }
     }
 
     fn take(&mut self, address: IpAddr, now: Instant) -> bool {
-        let key = address_key(address);
-        let bucket = self.buckets.of(key, self.per_second.into(), now);
+        let full = || TokenBucket::new(self.per_second.into(), now);
+        let bucket = self.buckets.of(address_key(address), full);
         bucket.try_take(1, now)
     }
 }
@@ -91,7 +94,6 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::limits::recent_buckets::KEYS_MAX as ADDRESSES_MAX;
 
     fn address(text: &str) -> IpAddr {
         text.parse().unwrap()

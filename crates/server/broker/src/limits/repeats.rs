@@ -1,11 +1,13 @@
 //! Notices what keeps happening to a client, and remembers the client for an alarm.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, Hash};
 use std::time::{Duration, Instant};
 
 use foldhash::fast::FixedState;
 use parking_lot::Mutex;
+
+use super::recent_map::RecentMap;
 
 /// The most series in each generation.
 const SERIES_MAX: usize = 1 << 15;
@@ -21,16 +23,13 @@ pub(crate) struct Repeats<T> {
     recent: Mutex<Recent<T>>,
 }
 
-/// The series are kept by a hash of their key. When `current` is full, it replaces `previous`, so a
-/// mass of single events displaces only the series that have not continued meanwhile.
 struct Recent<T> {
-    current: HashMap<u64, Series, FixedState>,
-    previous: HashMap<u64, Series, FixedState>,
+    /// The series by a hash of their key.
+    series: RecentMap<u64, Series, SERIES_MAX>,
     /// The subjects of the long series, with the time of their last event.
     named: BTreeMap<u64, (T, Instant)>,
 }
 
-#[derive(Clone, Copy)]
 struct Series {
     events: u32,
     last: Instant,
@@ -42,8 +41,7 @@ impl<T: Clone + Ord> Repeats<T> {
             events_min,
             pause_max,
             recent: Mutex::new(Recent {
-                current: HashMap::default(),
-                previous: HashMap::default(),
+                series: RecentMap::default(),
                 named: BTreeMap::new(),
             }),
         }
@@ -53,15 +51,16 @@ impl<T: Clone + Ord> Repeats<T> {
     pub(crate) fn note(&self, key: impl Hash, now: Instant, subject: impl FnOnce() -> T) -> bool {
         let hash = FixedState::default().hash_one(key);
         let recent = &mut *self.recent.lock();
-        let known = recent.current.get(&hash);
-        let known = known.or_else(|| recent.previous.get(&hash));
-        let before = known.filter(|it| self.is_recent(it.last, now));
-        let events = before.map_or(1, |it| it.events.saturating_add(1));
-        if recent.current.len() >= SERIES_MAX {
-            recent.previous = std::mem::take(&mut recent.current);
+        let series = recent.series.of(hash, || Series {
+            events: 0,
+            last: now,
+        });
+        if !self.is_recent(series.last, now) {
+            series.events = 0;
         }
-        recent.current.insert(hash, Series { events, last: now });
-        if events < self.events_min {
+        series.events = series.events.saturating_add(1);
+        series.last = now;
+        if series.events < self.events_min {
             return false;
         }
         recent.named.retain(|_, it| self.is_recent(it.1, now));
@@ -120,6 +119,6 @@ mod tests {
         }
         assert_eq!(repeats.named(now), [0]);
         let recent = repeats.recent.lock();
-        assert!(recent.current.len() + recent.previous.len() <= 2 * SERIES_MAX);
+        assert!(recent.series.largest_generation() <= SERIES_MAX);
     }
 }

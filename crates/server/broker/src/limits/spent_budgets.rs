@@ -12,10 +12,13 @@ use magpie_codec::{Message, Will};
 use parking_lot::Mutex;
 
 use super::publish_rate::PublishRate;
-use super::recent_buckets::RecentBuckets;
+use super::recent_map::RecentMap;
+use super::token_bucket::TokenBucket;
 
 /// Beyond this many, a closed connection's limiter is forgotten. They take about 100 bytes each.
 const KEPT_MAX: usize = 65_536;
+/// The most owners in each generation of the budgets for CONNECT packets.
+const OWNERS_MAX: usize = 16 * 1024;
 
 /// The longest that a client waits for what another client of its user has spent.
 const INHERITED_MAX: Duration = Duration::from_secs(3);
@@ -29,7 +32,7 @@ pub(crate) struct SpentBudgets {
     table: Mutex<Table>,
     /// The byte budget for the CONNECT packets of each owner. A connection's own limiter cannot
     /// bound those, because it begins after the attach has committed.
-    connects: Mutex<RecentBuckets<u64>>,
+    connects: Mutex<RecentMap<u64, TokenBucket, OWNERS_MAX>>,
 }
 
 #[derive(Debug, Default)]
@@ -57,7 +60,8 @@ impl SpentBudgets {
         let cost = rate.request_cost(subject.client_id.len() + will.map_or(0, |it| it.bytes()));
         let (_, bytes_per_s) = rate.per_s();
         let mut connects = self.connects.lock();
-        let bucket = connects.of(self.owner(subject, rate), bytes_per_s, now);
+        let full = || TokenBucket::new(bytes_per_s, now);
+        let bucket = connects.of(self.owner(subject, rate), full);
         let is_admitted = bucket.try_take(0, now);
         if is_admitted {
             bucket.take(cost, now);
