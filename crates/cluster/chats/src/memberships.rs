@@ -30,7 +30,6 @@ use magpie_control::{ControlGroup, ControlPlane, Health};
 use magpie_delivery::qos0::Qos0Buffers;
 use magpie_delivery::sessions::Sessions;
 use magpie_delivery::sessions::outbox::OutboxProgress;
-use magpie_partitions::stream::Done;
 use magpie_partitions::{Error, Event, Exception, Partitions};
 use magpie_state::control::ControlCommand;
 use magpie_state::{
@@ -216,18 +215,15 @@ impl TopicMemberships {
         Box::pin(async move {
             let record = [Record::TopicMembership(Box::new(record))];
             let stream = self.partitions.stream(self.partitions.of_client(client));
-            match stream.commit(&record).await? {
-                Done::Taken { committed, .. } => match committed.place(0) {
-                    Ok(_) => Ok(true),
-                    Err(Exception::Conflicting) => Ok(false),
-                    Err(Exception::Rejected(_)) => Err(Error::Full("memory_max")),
-                    Err(_) => Err(Error::Unknown("a newer connection of the client took over")),
-                },
-                Done::NotProposed => {
-                    Err(Error::NotProposed("the client's partition has no leader"))
-                }
-                Done::Unavailable(partition) => Err(Error::Unavailable(partition)),
-                Done::Unknown => Err(Error::Unknown("the client's partition did not answer")),
+            let committed = stream.commit(&record).await?.or(
+                "the client's partition has no leader",
+                "the client's partition did not answer",
+            )?;
+            match committed.place(0) {
+                Ok(_) => Ok(true),
+                Err(Exception::Conflicting) => Ok(false),
+                Err(Exception::Rejected(_)) => Err(Error::Full("memory_max")),
+                Err(_) => Err(Error::Unknown("a newer connection of the client took over")),
             }
         })
     }

@@ -27,7 +27,7 @@ use magpie_partitions::Partitions;
 use magpie_partitions::interface::message_id::{self, ForeignId};
 use magpie_partitions::interface::status::fatal_switch::FatalSwitch;
 use magpie_partitions::outages::Outages;
-use magpie_partitions::stream::{Records, Stream, answer_with};
+use magpie_partitions::stream::{Records, Stream, counting_refusals};
 use magpie_rpc::{Identity, NodeTls, Secret};
 use magpie_state::{ClientId, ClusterId, NodeId, PartitionId, Position, Version};
 use magpie_task::OpaqueArc;
@@ -365,7 +365,7 @@ impl Cluster {
         // Submissions that wait for capacity may get it in any order. Let earlier retained messages enter the stream first, or one of them
         // could replace a newer one.
         self.retained.has_room(partition).await;
-        Ok(stream.submit(records, answer_with(done)).await?)
+        Ok(stream.submit(records, counting_refusals(done)).await?)
     }
 
     /// Resolves when all writes that this node has in flight now have been answered. It takes as long as a publisher waits at present.

@@ -11,14 +11,14 @@ use std::time::Duration;
 
 use magpie_access::Policy;
 use magpie_chats::memberships::TopicMemberships;
+use magpie_codec::Message;
 use magpie_control::{Access, ControlGroup, ControlPlane};
 use magpie_delivery::sessions::Sessions;
 use magpie_failpoint::Size;
 use magpie_metrics::{Gauge, Metric};
 use magpie_partitions::leader_gauges::LeaderGauges;
 use magpie_partitions::replica_task::{Partition, uncancelled};
-use magpie_partitions::stream::Done;
-use magpie_partitions::{DueTime, Partitions};
+use magpie_partitions::{DueTime, Partitions, Submitted};
 use magpie_state::partition::{PartitionState, Scheduled};
 use magpie_state::{
     Condition, PartitionId, Position, Publish, Record, ScheduleRecord, partition_of,
@@ -26,7 +26,6 @@ use magpie_state::{
 use magpie_storage::Log;
 
 use crate::permission::{self, CertificateCheck, Permission, RevocationLists};
-use magpie_codec::Message;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// The most messages in one batch. It also ends with the message that reaches the size.
@@ -148,7 +147,7 @@ impl Scheduler {
         }
         let this = Arc::clone(self);
         uncancelled(async move {
-            let Done::Taken { committed, .. } = this
+            let Submitted::Committed(committed) = this
                 .partitions
                 .stream(partition)
                 .commit(&records)

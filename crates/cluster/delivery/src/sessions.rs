@@ -16,20 +16,20 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use magpie_codec::{PacketId, TopicFilter};
 use magpie_control::{Access, ControlGroup, ControlPlane, Health};
-use magpie_partitions::stream::{Done, Records, answer_with};
+use magpie_partitions::stream::{Records, counting_refusals};
 use magpie_partitions::{Attach, Attached, Detach, Error, Event, Partitions, Submitted};
 use magpie_state::{
     ClientId, ConnectionDetails, ConnectionRecord, EncodedRecords, Epoch, PartitionId, Position,
     Publish, Record, StoredSubscription,
 };
+use outbox::{OutboxParts, OutboxPause, OutboxProgress, WillCheck};
+use takeover::Takeover;
 use tokio::sync::mpsc;
 
 use crate::direct::forwarder::Forwarder;
 use crate::queued::Queued;
 use crate::subscriptions::Subscriptions;
 use crate::tail::Feeds;
-use outbox::{OutboxParts, OutboxPause, OutboxProgress, WillCheck};
-use takeover::Takeover;
 
 /// A Packet Identifier, and a partition that holds it. `None` stands for any identifier: the partition's leader runs a release that cannot
 /// list them.
@@ -275,7 +275,7 @@ impl Sessions {
         // No need to track a timeout: if the record commits after a takeover, its epoch is refused.
         let records = Records::new(EncodedRecords::of(&[record]), None);
         let stream = self.partitions.stream(self.partitions.of_client(client));
-        Ok(stream.submit(records, answer_with(done)).await?)
+        Ok(stream.submit(records, counting_refusals(done)).await?)
     }
 
     /// Commits a [`Record::Progress`] of this node's sessions in `partition`. Idempotent.
@@ -347,12 +347,12 @@ impl Sessions {
             let mut outcome = Ok(());
             for done in futures::future::join_all(released).await {
                 match done? {
-                    Done::Taken { .. } => {}
-                    Done::Unavailable(partition) => return Err(Error::Unavailable(partition)),
-                    Done::NotProposed if outcome.is_ok() && partition.is_some() => {
+                    Submitted::Committed(_) => {}
+                    Submitted::Unavailable(partition) => return Err(Error::Unavailable(partition)),
+                    Submitted::NotProposed if outcome.is_ok() && partition.is_some() => {
                         outcome = Err(Error::NotProposed("the partition has no leader"));
                     }
-                    Done::NotProposed | Done::Unknown => {
+                    Submitted::NotProposed | Submitted::NoRoom | Submitted::Unknown => {
                         outcome = Err(Error::Unknown("a partition did not answer a release"));
                     }
                 }

@@ -27,8 +27,8 @@ pub use assignments::{AssignedMessage, AssignmentTail};
 use futures::future::BoxFuture;
 use magpie_codec::{QoS, TopicFilter};
 use magpie_control::{ControlPlane, Members};
-use magpie_partitions::stream::{Done, Rider};
-use magpie_partitions::{Committed, Error, Partitions, ShareMember};
+use magpie_partitions::stream::Rider;
+use magpie_partitions::{Committed, Error, Partitions, ShareMember, Submitted};
 use magpie_state::{PartitionId, Record, ShareSession};
 use magpie_task::Backoff;
 
@@ -95,9 +95,11 @@ impl Shares {
             let mut outcome = Ok(());
             for done in futures::future::join_all(joined).await {
                 match done? {
-                    Done::Taken { committed, .. } => committed.check_memory()?,
-                    Done::Unavailable(partition) => outcome = Err(Error::Unavailable(partition)),
-                    Done::NotProposed | Done::Unknown => {
+                    Submitted::Committed(committed) => committed.check_memory()?,
+                    Submitted::Unavailable(partition) => {
+                        outcome = Err(Error::Unavailable(partition))
+                    }
+                    Submitted::NotProposed | Submitted::NoRoom | Submitted::Unknown => {
                         return Err(Error::NotProposed(
                             "a partition has no leader with a quorum",
                         ));
@@ -126,7 +128,7 @@ impl Shares {
         Box::pin(async move {
             loop {
                 let done = self.partitions.stream(partition).commit(records).await;
-                if let Done::Taken { committed, .. } = done? {
+                if let Submitted::Committed(committed) = done? {
                     return Ok(committed);
                 }
                 tokio::select! {

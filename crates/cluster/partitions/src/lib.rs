@@ -40,7 +40,8 @@ pub use interface::event::{ActivityKind, ChatActivity, Event, Events, Mark};
 pub use interface::group_ids::{CONTROL, group_of};
 pub use interface::message_id::ForeignId;
 pub use interface::publish::{
-    Committed, Direct, DirectOutcome, Exception, ShareTarget, Submission, Submitted, TopicRoutes,
+    Attaches, Committed, Direct, DirectOutcome, Exception, ShareTarget, Submission, Submitted,
+    TopicRoutes,
 };
 pub use interface::status::{
     BrokenLink, ConsistencyCheck, Fatal, ForeignSeed, GroupStatus, LogStatus, Margin, MemberStatus,

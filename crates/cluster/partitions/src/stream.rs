@@ -20,7 +20,7 @@ use std::time::Duration;
 pub use append::{Appended, PendingWill, check, propose_append};
 use held::Held;
 use magpie_raft::ClusterFormat;
-use magpie_state::partition::{Attached, Rejection};
+use magpie_state::partition::Rejection;
 use magpie_state::{ClientId, EncodedRecords, PartitionId, Record};
 use overdue::Overdue;
 use refusals::MemoryRefusals;
@@ -54,45 +54,8 @@ pub struct OutboxBatchId {
     pub index: u64,
 }
 
-/// The outcome of one submission.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Done {
-    /// Committed. Ordinals count within the submission.
-    Taken {
-        /// The position of the first record, and the records that were rejected or deduplicated.
-        committed: Committed,
-        /// Ordinals of the attaches that were refused because the session belongs to another user.
-        foreign: Vec<u32>,
-        /// The results of the attaches.
-        attached: Vec<Attached>,
-        /// Wills and other messages of those clients' earlier connections that are still in the outbox.
-        last_words: Vec<PendingWill>,
-    },
-    /// Certainly never proposed.
-    NotProposed,
-    /// Never proposed, because this partition is unavailable.
-    Unavailable(PartitionId),
-    /// May or may not have been committed.
-    Unknown,
-}
-
-impl Done {
-    /// The results of the records, for a caller that does not retry.
-    ///
-    /// # Errors
-    /// `NotProposed` with the text `no_leader`, `Unknown` with `no_answer`, or `Unavailable`.
-    pub fn or(self, no_leader: &'static str, no_answer: &'static str) -> Result<Committed, Error> {
-        match self {
-            Self::Taken { committed, .. } => Ok(committed),
-            Self::NotProposed => Err(Error::NotProposed(no_leader)),
-            Self::Unavailable(partition) => Err(Error::Unavailable(partition)),
-            Self::Unknown => Err(Error::Unknown(no_answer)),
-        }
-    }
-}
-
 /// Called once with the outcome, usually from another task; must not block.
-pub type OnDone = Box<dyn FnOnce(Done) + Send>;
+pub type OnDone = Box<dyn FnOnce(Submitted) + Send>;
 
 /// Takes a control record that needs no commit of its own, if there is one; must not block.
 pub type Rider = Box<dyn Fn() -> Option<Record> + Send + Sync>;
@@ -247,7 +210,7 @@ impl Stream {
     /// Fails the messages of `client` that have been held for longer than `deadline`, as not proposed.
     pub fn give_up_held(&self, client: &ClientId, deadline: Duration) {
         for item in self.held.take_late(client, deadline) {
-            (item.done)(Done::NotProposed);
+            (item.done)(Submitted::NotProposed);
         }
     }
 
@@ -256,7 +219,7 @@ impl Stream {
         self.refusals.paused_until(client)
     }
 
-    /// Whether a submission of `client` ended as [`Done::Unknown`] and may still commit after a later write of any node.
+    /// Whether a submission of `client` ended as [`Submitted::Unknown`] and may still commit after a later write of any node.
     pub fn is_overdue(&self, client: &ClientId) -> bool {
         if !self.overdue.has(client) {
             return false;
@@ -281,14 +244,14 @@ impl Stream {
     /// Queues encoded records after everything queued before; waits while too many bytes are queued or in flight. If the future is dropped
     /// before it resolves, nothing was queued and `done` is not called.
     ///
-    /// Records of a newer data format than the cluster's end as [`Done::NotProposed`]. They must be refused here: the leader does not decode
+    /// Records of a newer data format than the cluster's end as [`Submitted::NotProposed`]. They must be refused here: the leader does not decode
     /// them, and could not drop a batch without leaving a gap in the stream.
     pub async fn submit(&self, records: Records, done: OnDone) -> Result<(), Stopping> {
         let bytes = records.encoded.size();
         let needed = records.encoded.version();
         if needed > self.format.get() {
             tracing::debug!(target: LOG, %needed, "refused records of a newer data format");
-            done(Done::NotProposed);
+            done(Submitted::NotProposed);
             return Ok(());
         }
         if bytes > SUBMISSION_BYTES_MAX {
@@ -298,7 +261,7 @@ impl Stream {
                 bytes,
                 "refused a submission that is too large for a log entry"
             );
-            done(Done::NotProposed);
+            done(Submitted::NotProposed);
             return Ok(());
         }
         let Ok(permit) = self
@@ -311,7 +274,7 @@ impl Stream {
                 return Err(Stopping);
             }
             magpie_failpoint::case!("a submission meets a mark");
-            done(Done::Unavailable(self.partition));
+            done(Submitted::Unavailable(self.partition));
             return Ok(());
         };
         let item = Item {
@@ -350,13 +313,13 @@ impl Stream {
     }
 
     /// [Submits](Self::submit) control records, and waits for the outcome.
-    pub async fn commit(&self, records: &[Record]) -> Result<Done, Stopping> {
+    pub async fn commit(&self, records: &[Record]) -> Result<Submitted, Stopping> {
         self.commit_records(Records::new(EncodedRecords::of(records), None))
             .await
     }
 
     /// Like [`commit`](Self::commit), but once the records are in a batch, it waits for their outcome without a timeout.
-    pub async fn commit_for_certain(&self, records: &[Record]) -> Result<Done, Stopping> {
+    pub async fn commit_for_certain(&self, records: &[Record]) -> Result<Submitted, Stopping> {
         let records = Records {
             is_patient: true,
             ..Records::new(EncodedRecords::of(records), None)
@@ -365,12 +328,12 @@ impl Stream {
     }
 
     /// [Submits](Self::submit) records, and waits for the outcome.
-    pub async fn commit_records(&self, records: Records) -> Result<Done, Stopping> {
+    pub async fn commit_records(&self, records: Records) -> Result<Submitted, Stopping> {
         let (answer, answered) = tokio::sync::oneshot::channel();
         // The caller may have been cancelled by then.
         let done = Box::new(move |done| drop(answer.send(done)));
         self.submit(records, done).await?;
-        Ok(answered.await.unwrap_or(Done::Unknown))
+        Ok(answered.await.unwrap_or(Submitted::Unknown))
     }
 }
 
@@ -385,33 +348,28 @@ impl Records {
     }
 }
 
-/// Wraps the broker's callback: translates [`Done`] into [`Submitted`].
-pub fn answer_with(done: Box<dyn FnOnce(Submitted) + Send>) -> OnDone {
-    Box::new(move |outcome| {
-        done(match outcome {
-            Done::Taken { committed, .. } => {
-                for (_, exception) in &committed.exceptions {
-                    let reason = match exception {
-                        Exception::Full => "retained",
-                        Exception::Rejected(Rejection::ErasuresFull) => "deletes",
-                        Exception::Rejected(Rejection::HistoryQuota) => "history_quota",
-                        Exception::Rejected(Rejection::MemoryFull | Rejection::IndexFull) => {
-                            "memory"
-                        }
-                        Exception::Rejected(
-                            Rejection::ScheduleFull | Rejection::UserScheduleFull,
-                        ) => "delayed",
-                        _ => continue,
-                    };
-                    magpie_metrics::PUBLISHES_REFUSED_TOTAL
-                        .with(reason)
-                        .increment(1);
-                }
-                Submitted::Committed(committed)
+/// Wraps the broker's callback, and counts the messages that the partition has refused for a limit.
+pub fn counting_refusals(done: OnDone) -> OnDone {
+    Box::new(move |submitted| {
+        if let Submitted::Committed(committed) = &submitted {
+            for limit in committed.exceptions.iter().filter_map(|it| limit_of(it.1)) {
+                magpie_metrics::PUBLISHES_REFUSED_TOTAL
+                    .with(limit)
+                    .increment(1);
             }
-            Done::NotProposed => Submitted::NotProposed,
-            Done::Unavailable(_) => Submitted::Unavailable,
-            Done::Unknown => Submitted::Unknown,
-        });
+        }
+        done(submitted);
+    })
+}
+
+/// The label of the limit that has caused an exception, if one has.
+const fn limit_of(exception: Exception) -> Option<&'static str> {
+    Some(match exception {
+        Exception::Full => "retained",
+        Exception::Rejected(Rejection::ErasuresFull) => "deletes",
+        Exception::Rejected(Rejection::HistoryQuota) => "history_quota",
+        Exception::Rejected(Rejection::MemoryFull | Rejection::IndexFull) => "memory",
+        Exception::Rejected(Rejection::ScheduleFull | Rejection::UserScheduleFull) => "delayed",
+        _ => return None,
     })
 }

@@ -29,7 +29,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Instant;
 
+use batch::PartitionBatch;
 use bytes::Bytes;
+use check::{Check, Subject};
+pub(crate) use http_api::publish as publish_by_api;
+pub use http_api::{Accepted, NewMessage, NotPublished};
 use magpie_cluster::{
     Cluster, Direct, DirectOutcome, Exception, Qos0Copies, RetainedSlot, RetainedWrite, Retry,
     Submitted,
@@ -42,6 +46,10 @@ use magpie_state::{
     ClientId, Condition, Dedup, Epoch, Extensions, PartitionId, Position, Publish, PublishHead,
     PublishKey, Reach,
 };
+pub(crate) use packet_ids::InheritedIds;
+use refusal::{Cause, Refusal};
+use scheduled::Delay;
+pub(crate) use strict_order::StrictOrder;
 
 use crate::delivery::fan_out::{Deliverer, Published};
 use crate::delivery::subscribers::TopicMatch;
@@ -49,14 +57,6 @@ use crate::handle::Handle;
 use crate::latency::{Histogram, PublishTimer};
 use crate::mailbox::{Mailbox, MailboxEvent};
 use crate::unavailable;
-use batch::PartitionBatch;
-use check::{Check, Subject};
-pub(crate) use http_api::publish as publish_by_api;
-pub use http_api::{Accepted, NewMessage, NotPublished};
-pub(crate) use packet_ids::InheritedIds;
-use refusal::{Cause, Refusal};
-use scheduled::Delay;
-pub(crate) use strict_order::StrictOrder;
 
 /// The user property that carries the publisher's idempotency key.
 pub(crate) const KEY_PROPERTY: &str = "magpie-key";
@@ -586,7 +586,7 @@ pub(crate) fn ack_for_submission(
         Submitted::NotProposed => {
             Cause::Unavailable.because("the topic's partition has no leader, or is busy: retry")
         }
-        Submitted::Unavailable => return Some(unavailable::refuse_publish(partition)),
+        Submitted::Unavailable(_) => return Some(unavailable::refuse_publish(partition)),
         Submitted::Unknown => return Some(Answer::PublishUnknown),
     };
     Some(refusal.answer())

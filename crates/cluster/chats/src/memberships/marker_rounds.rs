@@ -137,7 +137,7 @@ mod tests {
         assert_eq!(waiting.highest(), Position(9));
         let committed = Committed {
             first: Some(Position::at(3, 0)),
-            exceptions: Vec::new(),
+            ..Committed::default()
         };
         let moved = Outcome::of(&committed, 0);
         waiting.answer(Ok(moved));

@@ -5,7 +5,6 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join_all, try_join_all};
 use magpie_codec::{AmendmentKind, Message, Text, TopicFilter};
 use magpie_partitions::query::partition_id;
-use magpie_partitions::stream::Done;
 use magpie_state::{
     ConnectionRecord, ErasedBy, Erasure, LogMessage, NodeId, PartitionId, Position, Record,
     partition_of,
@@ -298,21 +297,15 @@ impl Eraser {
     ) -> Result<Vec<Position>, Error> {
         let erasure = erasure.clone();
         let records = &[Record::Erase { erasure, at_ms }];
-        let unknown =
-            || Error::Unknown("a partition did not confirm the erasure; repeat the request");
+        let no_leader = "a partition has no leader; repeat the request";
+        let no_answer = "a partition did not confirm the erasure; repeat the request";
         let commit = |partition: PartitionId| async move {
-            match self.partitions.stream(partition).commit(records).await? {
-                Done::Taken { committed, .. } => match committed.place(0) {
-                    Ok(position) => position.ok_or_else(unknown),
-                    Err(_) => Err(Error::Full(
-                        "too many erasures are pending; `magpie ctl erasure status` shows what they wait for",
-                    )),
-                },
-                Done::NotProposed => Err(Error::NotProposed(
-                    "a partition has no leader; repeat the request",
+            let submitted = self.partitions.stream(partition).commit(records).await?;
+            match submitted.or(no_leader, no_answer)?.place(0) {
+                Ok(position) => position.ok_or(Error::Unknown(no_answer)),
+                Err(_) => Err(Error::Full(
+                    "too many erasures are pending; `magpie ctl erasure status` shows what they wait for",
                 )),
-                Done::Unavailable(partition) => Err(Error::Unavailable(partition)),
-                Done::Unknown => Err(unknown()),
             }
         };
         let commits: Vec<_> = partitions.iter().copied().map(commit).collect();

@@ -4,8 +4,9 @@ use bytes::Bytes;
 use magpie_access::{Action, Change, Effect, Rule, Who};
 use magpie_cluster::Error;
 use magpie_delivery::tail::Feeds;
+use magpie_partitions::Submitted;
 use magpie_partitions::groups::Groups;
-use magpie_partitions::stream::{Done, Records};
+use magpie_partitions::stream::Records;
 use magpie_raft::{Observer as _, ProposeError, RaftGroup};
 use magpie_state::control::ControlCommand;
 use magpie_state::partition::{Append, HistoryCommand, PartitionCommand};
@@ -90,12 +91,12 @@ async fn partition_commands_and_records_that_are_too_new_are_refused() {
     clearing.extensions.clears_own = Some(true);
     assert_eq!(
         stream.commit(&[Record::Publish(clearing)]).await,
-        Ok(Done::NotProposed)
+        Ok(Submitted::NotProposed)
     );
     let mut records = EncodedRecords::default();
     records.push_publish(&head(&client("phone"), Epoch(1)), &message("a", "b"));
     let done = stream.commit_records(Records::new(records, None)).await;
-    assert!(matches!(done, Ok(Done::Taken { .. })));
+    assert!(matches!(done, Ok(Submitted::Committed(_))));
     let mut records = Vec::new();
     for entry in log_of(&cluster.partitions.groups, &group, raise(Version(9))).await {
         match PartitionCommand::decode(&entry).unwrap() {

@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use magpie_partitions::Partitions;
 use magpie_partitions::replica_task::{Partition, outbox_drained_to, propose, uncancelled};
-use magpie_partitions::stream::Done;
+use magpie_partitions::{Partitions, Submitted};
 use magpie_state::control::MemberState;
 use magpie_state::partition::{MemoryWeights, PartitionCommand, PartitionState, PushStep};
 use magpie_state::{NodeId, NodeIncarnation, PartitionId, Record, Version};
@@ -454,7 +453,8 @@ impl PartitionLeader {
         let record = [Record::FenceStream { stream }];
         let outages = self.partitions.outages();
         let refuse = async |partition: PartitionId| {
-            if let Ok(Done::Taken { .. }) = self.partitions.stream(partition).commit(&record).await
+            if let Ok(Submitted::Committed(_)) =
+                self.partitions.stream(partition).commit(&record).await
             {
                 return true;
             }

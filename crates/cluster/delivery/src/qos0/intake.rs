@@ -7,8 +7,8 @@ use std::time::Duration;
 use magpie_codec::Message;
 use magpie_control::Disk;
 use magpie_metrics::Counter;
-use magpie_partitions::Exception;
-use magpie_partitions::stream::{Done, Records, Stream};
+use magpie_partitions::stream::{Records, Stream};
+use magpie_partitions::{Exception, Submitted};
 use magpie_state::partition::Rejection;
 use magpie_state::{EncodedRecords, PartitionId, PublishHead, Qos0Loss, Record, RuleSet};
 use parking_lot::Mutex;
@@ -202,8 +202,8 @@ impl Intake {
 
 /// Returns whether the batch leaves a gap. A copy beyond its user's quota leaves none, because the
 /// operator wants it discarded.
-fn count_outcome(done: &Done, count: u64) -> bool {
-    let Done::Taken { committed, .. } = done else {
+fn count_outcome(done: &Submitted, count: u64) -> bool {
+    let Submitted::Committed(committed) = done else {
         dropped("unavailable").increment(count);
         return true;
     };

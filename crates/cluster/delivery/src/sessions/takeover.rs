@@ -50,8 +50,8 @@ use detaching::Detaching;
 use magpie_codec::Text;
 use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_failpoint::fail_point;
-use magpie_partitions::stream::{Done, Stream};
-use magpie_partitions::{Attach, Attached, Detach, Error, Event, Handover, Partitions, Timeout};
+use magpie_partitions::stream::{Stream};
+use magpie_partitions::{Attach, Attached, Detach, Error, Event, Handover, Partitions, Submitted, Timeout};
 use magpie_state::partition::Superseded;
 use magpie_state::{
     ClientId, CloseKind, Epoch, NodeIncarnation, PartitionId, Record, SessionProgress,
@@ -362,7 +362,7 @@ impl Takeover {
         magpie_task::spawn(async move {
             let releases = takeover.streams().iter().map(async |stream| {
                 for _ in 0..RELEASE_ATTEMPTS_MAX {
-                    if let Ok(Done::Taken { .. }) | Err(_) = stream.commit(&record).await {
+                    if let Ok(Submitted::Committed(_)) | Err(_) = stream.commit(&record).await {
                         return;
                     }
                     Backoff::Slow.pause().await;

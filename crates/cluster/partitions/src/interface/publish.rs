@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use magpie_codec::{Message, QoS, TopicFilter};
-use magpie_state::partition::Rejection;
-use magpie_state::{ClientId, EncodedRecords, NodeId, Position, RuleSet};
+use magpie_state::partition::{Attached, Rejection};
+use magpie_state::{ClientId, EncodedRecords, NodeId, PartitionId, Position, RuleSet};
 
 use crate::Error;
+use crate::stream::{OnDone, PendingWill};
 
 /// Records for one partition, to be committed together and in this order.
 pub struct Submission {
@@ -16,7 +17,7 @@ pub struct Submission {
     /// connection.
     pub client: ClientId,
     /// Called once with the outcome.
-    pub done: Box<dyn FnOnce(Submitted) + Send>,
+    pub done: OnDone,
 }
 
 /// The outcome of a submission.
@@ -26,13 +27,28 @@ pub enum Submitted {
     Committed(Committed),
     /// Certainly never proposed, so the client may be sent an error.
     NotProposed,
-    /// Never proposed, because the partition is marked as unavailable.
-    Unavailable,
+    /// Never proposed, because this partition is marked as unavailable.
+    Unavailable(PartitionId),
     /// Never proposed, because this node or the partition is low on disk space, or this node cannot
-    /// save a deleted file.
+    /// save a deleted file. Only a [`Submission`] is checked for that, before it enters its stream.
     NoRoom,
     /// May or may not have been committed. Close the connection, so that the client retries.
     Unknown,
+}
+
+impl Submitted {
+    /// The results of the records, for a caller that does not retry.
+    ///
+    /// # Errors
+    /// `NotProposed` with the text `no_leader`, `Unknown` with `no_answer`, or `Unavailable`.
+    pub fn or(self, no_leader: &'static str, no_answer: &'static str) -> Result<Committed, Error> {
+        match self {
+            Self::Committed(committed) => Ok(committed),
+            Self::NotProposed | Self::NoRoom => Err(Error::NotProposed(no_leader)),
+            Self::Unavailable(partition) => Err(Error::Unavailable(partition)),
+            Self::Unknown => Err(Error::Unknown(no_answer)),
+        }
+    }
 }
 
 /// The results of the records of a committed submission.
@@ -42,6 +58,19 @@ pub struct Committed {
     pub first: Option<Position>,
     /// The records that were rejected or deduplicated, by ordinal (0-based, ascending). Usually empty.
     pub exceptions: Vec<(u32, Exception)>,
+    /// Present if the submission has attached a client, or was refused another user's session.
+    pub attaches: Option<Box<Attaches>>,
+}
+
+/// The results of a submission's attaches. Ordinals count within the submission.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Attaches {
+    /// The attaches that have succeeded.
+    pub attached: Vec<Attached>,
+    /// Ordinals of the attaches that were refused because the session belongs to another user.
+    pub foreign: Vec<u32>,
+    /// The wills and other messages of the clients' earlier connections that are in the outbox.
+    pub last_words: Vec<PendingWill>,
 }
 
 /// Why a committed record did not take effect.
@@ -169,6 +198,7 @@ mod tests {
                 (1, Exception::Repeated(Some(Position(3)))),
                 (2, Exception::Repeated(None)),
             ],
+            attaches: None,
         };
         let duplicates = [0, 1, 2].map(|ordinal| committed.is_duplicate(ordinal));
         assert_eq!(duplicates, [false, true, false]);

@@ -9,8 +9,8 @@ use magpie_state::{ClientId, EncodedRecords, Position};
 use tokio::time::Instant;
 
 use super::append::PendingWill;
-use super::{Done, Item, OnDone, Rider};
-use crate::{Committed, Exception};
+use super::{Item, OnDone, Rider};
+use crate::{Attaches, Committed, Exception, Submitted};
 
 /// Maximum size of a batch, unless it holds a single larger submission.
 const BATCH_BYTES: Size<usize> = Size::new(256 << 10, "log segment", 4 << 10);
@@ -114,7 +114,7 @@ impl Batch {
         }
     }
 
-    /// The client of each submission that was answered with [`Done::Unknown`].
+    /// The client of each submission that was answered with [`Submitted::Unknown`].
     pub(super) fn given_up(&self) -> Vec<ClientId> {
         let members = self.members.iter().filter(|member| member.done.is_none());
         members.filter_map(|member| member.client.clone()).collect()
@@ -150,22 +150,24 @@ impl Batch {
             let Some(done) = done else { continue };
             let attached = attached.take(first, count);
             let last_words = last_words.take(first, count);
-            done(Done::Taken {
-                committed: Committed {
-                    first: index.map(|index| Position::at(index, first)),
-                    exceptions: exceptions.take(first, count).collect(),
-                },
-                foreign: foreign.take(first, count).map(|(of, ())| of).collect(),
+            let attaches = Attaches {
                 attached: attached
                     .map(|(ordinal, it)| Attached {
                         ordinal,
                         ..it.clone()
                     })
                     .collect(),
+                foreign: foreign.take(first, count).map(|(of, ())| of).collect(),
                 last_words: last_words
                     .map(|(attach, it)| PendingWill { attach, ..*it })
                     .collect(),
-            });
+            };
+            let has_attaches = !attaches.attached.is_empty() || !attaches.foreign.is_empty();
+            done(Submitted::Committed(Committed {
+                first: index.map(|index| Position::at(index, first)),
+                exceptions: exceptions.take(first, count).collect(),
+                attaches: has_attaches.then(|| Box::new(attaches)),
+            }));
         }
     }
 }

@@ -25,12 +25,12 @@ use super::append::{Appended, PendingWill, propose_parts};
 use super::batch::{Batch, Member};
 use super::overdue::Overdue;
 use super::refusals::MemoryRefusals;
-use super::{Batches, Done, Item, Rider};
+use super::{Batches, Item, Rider};
 use crate::index::PartitionIndex;
 use crate::interface::group_ids::group_of;
 use crate::interface::status::fatal_switch::FatalSwitch;
 use crate::leaders::SILENT_AFTER;
-use crate::{Fatal, Partitions, proto};
+use crate::{Fatal, Partitions, Submitted, proto};
 
 const LOG: &str = "magpie_cluster::stream::sender";
 
@@ -395,9 +395,9 @@ impl Sender {
             if item.outlasts_outage {
                 lasting.push(item);
             } else if is_unavailable {
-                (item.done)(Done::Unavailable(self.partition));
+                (item.done)(Submitted::Unavailable(self.partition));
             } else {
-                (item.done)(Done::NotProposed);
+                (item.done)(Submitted::NotProposed);
             }
         }
         for item in lasting.into_iter().rev() {
@@ -419,7 +419,7 @@ impl Sender {
         self.overdue.give_up(clients.collect());
         given_up
             .into_iter()
-            .for_each(|(_, done)| done(Done::Unknown));
+            .for_each(|(_, done)| done(Submitted::Unknown));
     }
 
     /// Fails all submissions when the node stops: as not proposed if they are in no batch, otherwise as unknown.
@@ -431,11 +431,11 @@ impl Sender {
         }
         self.waiting
             .into_iter()
-            .for_each(|item| (item.done)(Done::NotProposed));
+            .for_each(|item| (item.done)(Submitted::NotProposed));
         let members = self.unanswered.into_iter().flat_map(|batch| batch.members);
         members
             .filter_map(|member| member.done)
-            .for_each(|done| done(Done::Unknown));
+            .for_each(|done| done(Submitted::Unknown));
     }
 }
 

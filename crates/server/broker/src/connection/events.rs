@@ -132,7 +132,7 @@ impl Driver {
         now: Instant,
     ) {
         fail_point!("answer.published", self.handle.about());
-        if matches!(submitted, Submitted::Unavailable)
+        if matches!(submitted, Submitted::Unavailable(_))
             && !self.session.version().has_properties()
             && let Some(publisher) = self.ensure_publisher()
         {

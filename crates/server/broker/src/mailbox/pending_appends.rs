@@ -129,7 +129,10 @@ impl PendingAppend {
     pub(crate) fn answer(mut self, submitted: Submitted) {
         // An open connection reports the refusal, so that its client can retry.
         if self.has_will_topic
-            && matches!(submitted, Submitted::NotProposed | Submitted::Unavailable)
+            && matches!(
+                submitted,
+                Submitted::NotProposed | Submitted::Unavailable(_)
+            )
             && self.mailbox.contents.lock().closed
         {
             self.mailbox.keep_will();

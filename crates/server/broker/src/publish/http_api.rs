@@ -324,7 +324,7 @@ fn with_detail(
             Ok(_) | Err(_) => NotPublished::Unknown,
         },
         Submitted::NotProposed => NotPublished::NoLeader,
-        Submitted::Unavailable => NotPublished::Unavailable(partition),
+        Submitted::Unavailable(_) => NotPublished::Unavailable(partition),
         Submitted::NoRoom => NotPublished::NoRoom,
         Submitted::Unknown => NotPublished::Unknown,
     };

@@ -123,6 +123,7 @@ fn a_refused_record_ends_the_connection_and_nothing_else_is_a_success() {
             (4, Exception::Full),
             (5, Exception::Conflicting),
         ],
+        attaches: None,
     });
     let answer =
         |submitted: &Submitted, ordinal| ack_for_submission(submitted, PartitionId(9), ordinal);

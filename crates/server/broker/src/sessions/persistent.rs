@@ -259,7 +259,7 @@ fn is_stored(submitted: &Submitted) -> Result<(), Eviction> {
         Submitted::Committed(committed) if committed.is_whole() => Ok(()),
         Submitted::Committed(_) => Err(Eviction::TakenOver),
         Submitted::NotProposed
-        | Submitted::Unavailable
+        | Submitted::Unavailable(_)
         | Submitted::NoRoom
         | Submitted::Unknown => Err(Eviction::Busy),
     }

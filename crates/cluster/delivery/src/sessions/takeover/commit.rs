@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use magpie_partitions::stream::{Done, PendingWill};
+use magpie_partitions::stream::PendingWill;
 use magpie_partitions::{Attach, Error, Exception};
 use magpie_state::partition::{Attached, StoredSession};
 use magpie_state::{ClientId, Epoch, Position, Record};
@@ -112,30 +112,24 @@ impl Takeover {
             replaces,
         };
         let records: Vec<_> = std::iter::once(record).chain(notes).collect();
-        match stream.commit_for_certain(&records).await? {
-            Done::Taken {
-                attached,
-                committed,
-                foreign,
-                last_words,
-            } => match attached.into_iter().next() {
-                Some(attached) => Ok(Response::Attached(attached, last_words)),
-                None if !foreign.is_empty() => Err(Error::Foreign),
-                None => match committed.place(0) {
-                    Err(Exception::Conflicting) => Ok(Response::Conflict(
-                        committed.first.map_or(0, Position::index),
-                    )),
-                    Err(Exception::Rejected(_)) => Err(Error::Full("memory_max")),
-                    Err(_) => {
-                        magpie_metrics::SESSIONS_REFUSED_TOTAL.increment(1);
-                        Err(Error::Full("sessions_max, or outbox_bytes_max"))
-                    }
-                    Ok(_) => Err(Error::Unknown("the partition returned no attach result")),
-                },
-            },
-            Done::NotProposed => Err(Error::NotProposed("the client's partition has no leader")),
-            Done::Unavailable(partition) => Err(Error::Unavailable(partition)),
-            Done::Unknown => Err(Error::Unknown("the client's partition did not answer")),
+        let committed = stream.commit_for_certain(&records).await?.or(
+            "the client's partition has no leader",
+            "the client's partition did not answer",
+        )?;
+        if let Some(attaches) = committed.attaches {
+            let attached = attaches.attached.into_iter().next().ok_or(Error::Foreign)?;
+            return Ok(Response::Attached(attached, attaches.last_words));
+        }
+        match committed.place(0) {
+            Err(Exception::Conflicting) => Ok(Response::Conflict(
+                committed.first.map_or(0, Position::index),
+            )),
+            Err(Exception::Rejected(_)) => Err(Error::Full("memory_max")),
+            Err(_) => {
+                magpie_metrics::SESSIONS_REFUSED_TOTAL.increment(1);
+                Err(Error::Full("sessions_max, or outbox_bytes_max"))
+            }
+            Ok(_) => Err(Error::Unknown("the partition returned no attach result")),
         }
     }
 }

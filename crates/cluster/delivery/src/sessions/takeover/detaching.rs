@@ -7,8 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magpie_partitions::stream::Done;
-use magpie_partitions::{Detach, Handover};
+use magpie_partitions::{Detach, Handover, Submitted};
 use magpie_state::{ClientId, Epoch, Record};
 use magpie_task::Backoff;
 use parking_lot::Mutex;
@@ -184,15 +183,15 @@ impl Takeover {
             let records = Vec::from_iter(note.into_iter().chain(detach.into_records()));
             loop {
                 match takeover.stream_of(&client).commit(&records).await {
-                    Ok(Done::Taken { .. }) | Err(_) => break,
-                    Ok(Done::Unavailable(partition)) => {
+                    Ok(Submitted::Committed(_)) | Err(_) => break,
+                    Ok(Submitted::Unavailable(partition)) => {
                         let outages = takeover.inner.partitions.outages();
                         outages.until_available(partition).await;
                         // The wait also ends when the node stops, before its stream does.
                         tokio::task::yield_now().await;
                     }
                     // Retrying is harmless: a detach never removes a newer attachment.
-                    Ok(Done::NotProposed | Done::Unknown) => {
+                    Ok(Submitted::NotProposed | Submitted::NoRoom | Submitted::Unknown) => {
                         tokio::time::sleep(REPEAT_AFTER).await;
                     }
                 }
@@ -212,7 +211,8 @@ impl Takeover {
 #[cfg(test)]
 mod tests {
     use std::pin::pin;
-    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+    use std::sync::atomic::AtomicUsize;
+    use std::sync::atomic::Ordering::Relaxed;
     use std::task::{Context, Wake, Waker};
 
     use magpie_codec::Text;

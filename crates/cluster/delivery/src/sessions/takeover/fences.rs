@@ -1,8 +1,7 @@
 //! Raises and lowers the fences that keep the messages of an unconfirmed connection out of the partitions.
 
 use futures::future::{join_all, try_join_all};
-use magpie_partitions::Error;
-use magpie_partitions::stream::Done;
+use magpie_partitions::{Error, Submitted};
 use magpie_state::{ClientId, Epoch, NodeIncarnation, PartitionId, Record};
 use magpie_task::Backoff;
 
@@ -40,9 +39,11 @@ impl Takeover {
         let stream = parts.partitions.stream(partition);
         loop {
             match stream.commit(fence).await? {
-                Done::Taken { .. } => return Ok(()),
-                Done::Unavailable(_) => break,
-                Done::NotProposed | Done::Unknown => Backoff::Prompt.pause().await,
+                Submitted::Committed(_) => return Ok(()),
+                Submitted::Unavailable(_) => break,
+                Submitted::NotProposed | Submitted::NoRoom | Submitted::Unknown => {
+                    Backoff::Prompt.pause().await
+                }
             }
         }
         // A mark is lifted only when all nodes refuse the incarnations that have ended.
@@ -80,6 +81,6 @@ impl Takeover {
         let lowered = join_all(lowered).await;
         lowered
             .iter()
-            .all(|it| matches!(it, Ok(Done::Taken { .. } | Done::Unavailable(_))))
+            .all(|it| matches!(it, Ok(Submitted::Committed(_) | Submitted::Unavailable(_))))
     }
 }
