@@ -318,6 +318,10 @@ impl Publisher {
 
     /// Adds a message to the burst. A direct message is delivered to this node's subscribers at once.
     pub(crate) fn publish(&mut self, cluster: &Cluster, mut outgoing: Outgoing) {
+        debug_assert!(
+            outgoing.check.is_none(),
+            "a message is published only after its verdict"
+        );
         if self.published_ms == 0 {
             // 0 would mean that there is no burst.
             self.published_ms = cluster.clock.later_ms().max(1);
@@ -375,6 +379,10 @@ impl Publisher {
             purpose: _,
             is_exempt: _,
         } = outgoing;
+        debug_assert!(
+            qos > QoS::AtMostOnce || ticket.is_none(),
+            "nothing answers the ticket of a direct QoS 0 message"
+        );
         let samplers = self.deliverer.samplers();
         if samplers.is_on() {
             samplers.offer(&message, None, qos, retain, self.published_ms);
@@ -421,6 +429,7 @@ impl Publisher {
     ) {
         let dedup = self.dedup_of(outgoing);
         if let Some(Dedup { packet_id, .. }) = dedup {
+            debug_assert!(outgoing.qos == QoS::ExactlyOnce, "only QoS 2 has a PUBREL");
             // If the client reuses a packet id without PUBREL, the earlier message was refused.
             self.take_unreleased(packet_id);
             self.unreleased.push((packet_id, partition));
@@ -480,6 +489,12 @@ impl Publisher {
     /// Dropping it drops the submissions that are not queued yet.
     pub(crate) fn end_burst(&mut self, cluster: &Cluster) -> Option<Submitting> {
         if self.published_ms == 0 {
+            debug_assert!(
+                self.replicated.is_empty()
+                    && self.direct.messages.is_empty()
+                    && self.at_most_once.is_empty(),
+                "no message waits between bursts"
+            );
             return None;
         }
         let submitting = self.submit_burst(cluster);

@@ -70,6 +70,10 @@ impl Registry {
         // [MQTT-3.1.3-2], [MQTT-3.1.3-2 v3.1.1]
         let mut shard = self.shard(client);
         let handles = &mut shard.entry(client.clone()).or_default().handles;
+        debug_assert!(
+            !handles.iter().any(|it| Arc::ptr_eq(it, handle)),
+            "a connection is registered once"
+        );
         let others = handles.clone();
         handles.push(Arc::clone(handle));
         drop(shard);

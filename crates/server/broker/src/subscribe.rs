@@ -27,11 +27,16 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::task::Context;
 
+pub(crate) use context::{Authorized, SubscribeContext};
 use magpie_cluster::{Cluster, Error};
 use magpie_codec::{ReasonCode, TopicFilter};
 use magpie_inbox::{Inbox, RetainedRead};
 use magpie_session::{Answer, Session, Subscription, Ticket};
 use magpie_state::{ClientId, Record, ReplayChange};
+pub(crate) use resumed::resume;
+use round::Round;
+use watch::{WatchBatch, give_back, pass_all, watch_all};
+pub(crate) use watch::{concerned, ends};
 
 use crate::delivery::inbox_reads;
 use crate::handle::Handle;
@@ -40,12 +45,6 @@ use crate::memory::Memory;
 use crate::publish::Outgoing;
 use crate::publish::check::Check;
 use crate::task;
-
-pub(crate) use context::{Authorized, SubscribeContext};
-pub(crate) use resumed::resume;
-use round::Round;
-use watch::{WatchBatch, give_back, pass_all, watch_all};
-pub(crate) use watch::{concerned, ends};
 
 /// The most bytes of messages held behind a pending SUBSCRIBE or UNSUBSCRIBE. At the limit, reading
 /// pauses until that completes. One packet may exceed it.
@@ -229,6 +228,10 @@ impl Subscribing {
         let pending = self.pending.pop_front()?;
         self.first = self.first.wrapping_add(1);
         self.held_bytes = self.held_bytes.saturating_sub(pending.held_bytes());
+        debug_assert!(
+            !self.is_idle() || self.held_bytes == 0,
+            "an empty queue holds no bytes"
+        );
         Some(pending)
     }
 
@@ -301,8 +304,14 @@ impl Subscribing {
     pub(crate) fn watched(&mut self, number: u32, watched: Vec<Watched>) {
         let at = number.wrapping_sub(self.first) as usize;
         match self.pending.get_mut(at) {
-            Some(Pending::Subscribe { step, .. }) => *step = Step::Watched(watched),
-            Some(Pending::Unsubscribe { step, .. }) => *step = Ending::Passed,
+            Some(Pending::Subscribe { step, .. }) => {
+                debug_assert!(matches!(step, Step::Watching), "a round is watched once");
+                *step = Step::Watched(watched);
+            }
+            Some(Pending::Unsubscribe { step, .. }) => {
+                debug_assert_eq!(*step, Ending::Passing, "an UNSUBSCRIBE waits once");
+                *step = Ending::Passed;
+            }
             Some(Pending::Leaving { .. } | Pending::Publish(_) | Pending::Note) | None => {}
         }
     }
@@ -320,6 +329,7 @@ impl Subscribing {
     /// Commits that the retained messages of a session are delivered. Only while nothing is pending.
     pub(crate) fn note(&mut self, context: SubscribeContext<'_>, record: Record) {
         let (cluster, handle) = (context.cluster.clone(), Arc::clone(context.handle));
+        debug_assert!(self.is_idle(), "only the first operation commits");
         self.pending.push_back(Pending::Note);
         task::spawn(note(cluster, handle, record));
     }
@@ -448,6 +458,10 @@ impl Subscribing {
         mut settled: Settled,
     ) -> Option<Next> {
         let pending = self.pop()?;
+        debug_assert!(
+            !matches!(pending, Pending::Publish(_)),
+            "the result of a commit would drop a held message"
+        );
         if let (Pending::Note, Ok(true) | Err(_)) = (&pending, &settled.committed) {
             // If the commit failed, the inbox still knows what was acknowledged, and tells the next connection.
             if settled.committed.is_ok() {

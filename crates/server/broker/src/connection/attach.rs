@@ -51,6 +51,10 @@ impl Driver {
         mut wanted: magpie_session::Attach,
         now: Instant,
     ) {
+        debug_assert!(
+            self.permissions.is_some(),
+            "authentication precedes the attach"
+        );
         let admitted = match self.admit_attach(&mut wanted, now) {
             Ok(admitted) => admitted,
             Err(reason) => {
@@ -164,6 +168,7 @@ impl Driver {
         result: Result<Box<AttachResult>, AttachRefusal>,
         now: Instant,
     ) {
+        debug_assert!(self.append.is_none(), "a connection is attached once");
         let mut outcome = match result {
             Ok(outcome) => *outcome,
             Err((reason, outage)) => {
@@ -243,6 +248,10 @@ impl Driver {
         client: &ClientId,
         outcome: &mut AttachResult,
     ) -> Option<Box<magpie_session::Session>> {
+        debug_assert!(
+            self.publisher.is_none(),
+            "a publisher must know its persistent session"
+        );
         let AttachResult {
             attached,
             resends,

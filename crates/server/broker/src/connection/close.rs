@@ -37,6 +37,11 @@ const UNPACED_SUBSCRIPTIONS_MAX: usize = 8;
 impl Driver {
     /// Closes the connection. All its resources are released when this returns.
     pub(super) async fn end(mut self: Box<Self>, mut end: End) {
+        debug_assert_eq!(
+            self.is_accepted,
+            end.session_expiry_s.is_some(),
+            "no CONNACK follows the close"
+        );
         self.timer.cancel(&self.node.coarse_timers);
         let will = WillTopic::of(self.permissions.as_deref(), &self.handle);
         let has_disconnected = self

@@ -10,13 +10,17 @@ use magpie_inbox::{AssignmentId, COPIES_MAX, Origin, QueueLock, record_identifie
 use magpie_session::Delivery;
 use magpie_state::Position;
 
-use super::{Driver, memory};
+use super::{Driver, Pause, memory};
 use crate::clock;
 use crate::memory::Pressure;
 
 impl Driver {
     /// Returns whether there was a message to pass.
     pub(super) fn hand_over_deliveries(&mut self, pressure: Pressure, now: Instant) -> bool {
+        debug_assert!(
+            self.pause == Pause::Off,
+            "a connection without a lease delivers nothing"
+        );
         let mut has_any = self.inbox.is_sifting() && self.sift();
         if self
             .persistent

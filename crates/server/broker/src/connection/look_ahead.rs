@@ -54,6 +54,10 @@ impl Input {
         });
         // After a timeout, the bytes that were read are still searched.
         let _ = tokio::time::timeout(REPORTED_WITHIN, reading).await;
+        debug_assert!(
+            self.overtaking.is_none(),
+            "the search covers the held packets"
+        );
         let disconnect = self.unread_disconnect();
         let unread = std::mem::take(&mut self.unread);
         let Some(disconnect) = disconnect else {

@@ -59,6 +59,10 @@ impl Input {
         was_paused: bool,
         pressure: Pressure,
     ) -> usize {
+        debug_assert!(
+            self.intake != Intake::Paused,
+            "each read decides anew whether to pause"
+        );
         if !pressure.is_short() {
             return usize::MAX;
         }

@@ -137,6 +137,10 @@ impl Driver {
                 }
             }
             Packet::ConnAck(it) if !it.reason.is_error() => {
+                debug_assert!(
+                    self.append.is_some() && !self.is_accepted,
+                    "one successful CONNACK follows the attach"
+                );
                 self.is_accepted = true;
                 if let Some(persistent) = &mut self.persistent {
                     persistent.accept(&self.node.cluster);
@@ -157,6 +161,10 @@ impl Driver {
 
     /// Takes a message from the client. `answered_as` is the Packet Identifier of its PUBLISH.
     fn receive(&mut self, outgoing: Outgoing, answered_as: Option<PacketId>, now: Instant) {
+        debug_assert!(
+            self.append.is_some(),
+            "a takeover waits for every connection that publishes"
+        );
         self.ensure_publisher();
         let traces = &self.node.access.traces;
         if traces.is_on() {

@@ -117,6 +117,10 @@ impl AckWindow {
         let bytes = self.unacknowledged_bytes.checked_div(self.unacknowledged);
         self.unacknowledged = self.unacknowledged.saturating_sub(1);
         self.unacknowledged_bytes -= bytes.unwrap_or(0);
+        debug_assert!(
+            self.unacknowledged > 0 || self.unacknowledged_bytes == 0,
+            "an empty window has no bytes"
+        );
         bytes.unwrap_or(0)
     }
 

@@ -58,6 +58,10 @@ impl Driver {
         if bytes_max == 0 {
             return false;
         }
+        debug_assert!(
+            self.input.overtaking.is_none(),
+            "held packets precede those in the socket"
+        );
         let announced = self.input.announced_bytes();
         let mut buffer = ReadBuffer::open(&mut self.input.unread, announced, pressure.is_short());
         let mut limited = (&mut buffer.bytes).limit(bytes_max);

@@ -51,6 +51,10 @@ impl TailPositions {
 
     /// Marks everything up to `index` as offered.
     pub(crate) fn pass(&self, partition: PartitionId, index: u64) {
+        debug_assert!(
+            index <= self.last_begun(partition),
+            "an entry is begun before it is passed"
+        );
         self.of(partition).passed.store(index, Ordering::SeqCst);
     }
 

@@ -81,6 +81,10 @@ impl HalfOpen {
 
     /// Counts the connection against its source address. Returns false at that address's limit, which keeps one host from taking all slots.
     pub(crate) fn is_admitted(&mut self, address: IpAddr) -> bool {
+        debug_assert!(
+            self.address_key.is_none(),
+            "the drop releases only one address"
+        );
         let address_key = connect_rate::address_key(address);
         let mut by_address = self.slots.half_open_by_address.lock();
         let count = by_address.entry(address_key).or_insert(0);

@@ -112,6 +112,11 @@ impl Table {
             return;
         }
         self.swept_at = Some(now);
+        debug_assert_eq!(
+            self.len,
+            self.by_owner.values().map(Vec::len).sum::<usize>(),
+            "the bound counts every limiter"
+        );
         self.by_owner.retain(|_, rates| {
             rates.retain(|(_, rate)| rate.full_at() > now);
             !rates.is_empty()

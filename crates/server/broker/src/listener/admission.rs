@@ -64,6 +64,7 @@ impl Admission {
         while let Ok(permits) = self.used.acquire_many(turns as u32 / 2).await {
             permits.forget();
             let used = turns / 2 + self.used.forget_permits(turns);
+            debug_assert!(used <= turns, "only turns that were given out are used");
             let began = tokio::time::Instant::now();
             // The admitted connections get to run first.
             tokio::task::yield_now().await;

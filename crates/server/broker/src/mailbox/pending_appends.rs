@@ -26,7 +26,9 @@ pub(super) struct Succession {
 impl Mailbox {
     /// Registers a pending append. It ends when the guard is answered or dropped.
     pub(crate) fn begin_append(self: &Arc<Self>) -> PendingAppend {
-        self.contents.lock().appends += 1;
+        let mut contents = self.contents.lock();
+        debug_assert!(!contents.closed, "a closed connection begins no append");
+        contents.appends += 1;
         PendingAppend {
             mailbox: Arc::clone(self),
             partition: PartitionId(0),
@@ -52,6 +54,10 @@ impl Mailbox {
     /// Stores the session's progress for a newer connection. The task calls this after [`close`](Self::close).
     pub(crate) fn leave(&self, handover: Handover) {
         let mut contents = self.contents.lock();
+        debug_assert!(
+            contents.closed,
+            "only a closed connection has its final progress"
+        );
         let succession = contents.succession.get_or_insert_default();
         succession
             .gone
@@ -63,6 +69,7 @@ impl Mailbox {
     /// Waits until no append is pending. The task calls this after [`close`](Self::close).
     pub(crate) fn poll_appended(&self, cx: &Context<'_>) -> Poll<()> {
         let mut contents = self.contents.lock();
+        debug_assert!(contents.closed, "an open connection could append again");
         if contents.appends == 0 {
             return Poll::Ready(());
         }

@@ -49,6 +49,10 @@ impl PartitionBatch {
         client: &ClientId,
         mailbox: &Arc<Mailbox>,
     ) -> (PartitionId, Submission) {
+        debug_assert!(
+            self.tickets.is_empty() || self.tickets.len() == self.records.count() as usize,
+            "each ticket has the ordinal of its record"
+        );
         let append = mailbox
             .begin_append()
             .with_tickets(self.partition, self.tickets)
