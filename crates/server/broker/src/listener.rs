@@ -15,8 +15,7 @@ use std::time::{Duration, Instant};
 use magpie_cluster::CertificateCheck;
 use magpie_codec::ReasonCode;
 use magpie_dial::TcpStream;
-use magpie_task::Backoff;
-use magpie_task::Live;
+use magpie_task::{Backoff, Live};
 use magpie_transport::{Kind, Listener, Peer, Stream, Transport, UpgradeRefusal};
 use tokio::time::timeout_at;
 use tokio_util::sync::CancellationToken;
@@ -262,23 +261,18 @@ async fn open_mqtt(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
     // Bans and limits come before the expensive handshakes. Behind an HTTP proxy, they must wait for the request that names the client.
     let is_proxied =
         kind.transport.is_websocket() && is_source_known && websocket.trusts(remote.ip());
-    let mut refusal = None;
-    if !is_proxied && let Err(denied) = acceptor.gate.admit(&mut half_open, kind, remote) {
-        if !matches!(denied, Denied::Rate(_)) || !can_send_refusal(kind.transport, acceptor) {
-            return None;
-        }
-        refusal = Some(ReasonCode::ConnectionRateExceeded);
-    }
-    let memory = &acceptor.shared.memory;
-    if refusal.is_none() && memory.refuses_connections(acceptor.slots.connections()) {
-        memory.note(Action::RefuseConnection, 1);
-        let gate = &acceptor.gate;
-        let why = "connection refused: the node is short of memory";
-        gate.refuse(&gate.metrics.refused_memory, kind, remote, why);
-        if !can_send_refusal(kind.transport, acceptor) {
-            return None;
-        }
-        refusal = Some(ReasonCode::ServerBusy);
+    let admitted = if is_proxied {
+        Ok(())
+    } else {
+        acceptor.gate.admit(&mut half_open, kind, remote)
+    };
+    let mut refusal = match admitted {
+        Ok(()) => refusal_for_memory(acceptor, kind, remote),
+        Err(Denied::Rate(_)) => Some(ReasonCode::ConnectionRateExceeded),
+        Err(_) => return None,
+    };
+    if refusal.is_some() && !can_send_refusal(kind.transport, acceptor) {
+        return None;
     }
     let mut turn = None;
     if refusal.is_none() {
@@ -326,6 +320,19 @@ async fn open_mqtt(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
         opened_at,
         refusal,
     })
+}
+
+/// Refuses and counts a new connection if the node is short of memory.
+fn refusal_for_memory(acceptor: &Acceptor, kind: Kind, remote: SocketAddr) -> Option<ReasonCode> {
+    let memory = &acceptor.shared.memory;
+    if !memory.refuses_connections(acceptor.slots.connections()) {
+        return None;
+    }
+    memory.note(Action::RefuseConnection, 1);
+    let gate = &acceptor.gate;
+    let why = "connection refused: the node is short of memory";
+    gate.refuse(&gate.metrics.refused_memory, kind, remote, why);
+    Some(ReasonCode::ServerBusy)
 }
 
 /// Why a connection got no turn. It has been counted.
