@@ -50,17 +50,16 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use auth::AuthExchange;
-use bytes::BytesMut;
 use confirmations::Confirmations;
 use history::HistoryRequests;
 use idle::Idle;
 use input::Input;
 use magpie_cluster::Cluster;
-use magpie_codec::{Decoder, Oversized, Overtaking, ReasonCode};
-use magpie_inbox::{Inbox, SLICE_BYTES_MIN};
+use magpie_codec::{Decoder, ReasonCode};
+use magpie_inbox::Inbox;
 use magpie_session as session;
 use magpie_session::{CloseCause, Eviction};
 use magpie_state::{CloseKind, SessionProgress, partition_of};
@@ -83,7 +82,6 @@ use writer::Writer;
 use crate::auth::permissions::Permissions;
 use crate::delivery::inbox_reads;
 use crate::handle::Handle;
-use crate::limits::publish_rate::PublishRate;
 use crate::limits::slots::HalfOpen;
 use crate::mailbox::{PendingAppend, Taken};
 use crate::memory::Pressure;
@@ -145,12 +143,10 @@ struct Driver {
     permissions: Option<Box<Permissions>>,
     rate: RateLimit,
     socket: Stream,
-
     session: session::Connection,
     input: Input,
     out: Writer,
     ack_window: AckWindow,
-
     taken: Taken,
     is_evicted: bool,
     pause: Pause,
@@ -230,10 +226,8 @@ impl Driver {
                 connection_id(&node.cluster),
                 opened.opened_at,
             ),
-
             out: Writer::new(),
             ack_window: AckWindow::new(now),
-
             taken: Taken::default(),
             is_evicted: false,
             pause: Pause::Off,

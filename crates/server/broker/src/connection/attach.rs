@@ -128,7 +128,7 @@ impl Driver {
     ) -> Result<Admitted, ReasonCode> {
         let node = &*self.node;
         let peer = &self.handle.peer;
-        // Authentication comes first, so the permissions are there.
+
         let permissions = self.permissions.as_mut().ok_or(ReasonCode::NotAuthorized)?;
         let identity = permissions.identity();
         if !self

@@ -62,15 +62,7 @@ impl Driver {
             }
         }
         self.finish_receipts().await;
-        // An eviction does not wait for the verdicts of the publish check.
-        for outgoing in self.subscribing.take_held() {
-            WillTopic::of(self.permissions.as_deref(), &self.handle).note_held(&outgoing);
-        }
-        self.submitting_qos2 = None;
-        if let Some(waiters) = &mut self.waiters {
-            // Dropping the requests makes their callers look for the session again.
-            waiters.changes = BackendChanges::default();
-        }
+        self.drop_unfinished();
         let rest = self.last_submissions(cause);
         let events = self.handle.mailbox.close();
         let last = self.close_inbox();
@@ -117,13 +109,7 @@ impl Driver {
                 drop(append);
             }
             if !rest.is_empty() {
-                let submitting = async {
-                    for rest in rest {
-                        rest.await;
-                    }
-                };
-                // These messages were not acknowledged, so they may be dropped. A full queue gets the same time as a slow client.
-                let _ = tokio::time::timeout(CLOSE_TIMEOUT, submitting).await;
+                submit_in_time(rest).await;
             }
             if let (false, Some(client), Some(epoch)) =
                 (suspensions.is_empty(), handle.client(), handle.epoch())
@@ -136,7 +122,6 @@ impl Driver {
             leave(&node.sessions, &handle, end, last, closed).await;
             drop(waiters);
         };
-
         if is_graceful(cause, &socket, &out.buffer) {
             let closing = close_gracefully(&node.metrics, socket, &mut out.buffer);
             tokio::join!(leaving, closing);
@@ -166,6 +151,19 @@ impl Driver {
             traces.closed(&self.handle, cause);
         }
         closed.map(Box::new)
+    }
+
+    /// Drops the work that the connection has queued but not begun.
+    fn drop_unfinished(&mut self) {
+        // An eviction does not wait for the verdicts of the publish check.
+        for outgoing in self.subscribing.take_held() {
+            WillTopic::of(self.permissions.as_deref(), &self.handle).note_held(&outgoing);
+        }
+        self.submitting_qos2 = None;
+        if let Some(waiters) = &mut self.waiters {
+            // Dropping the requests makes their callers look for the session again.
+            waiters.changes = BackendChanges::default();
+        }
     }
 
     /// Ends the last burst, and returns the submissions that must precede the detach.
@@ -268,6 +266,17 @@ fn report_end(sessions: &Sessions, handle: &Handle, cause: CloseCause) -> Option
         sessions.conflicts.note_takeover(client, Instant::now());
     }
     connection_events::closed(&sessions.cluster, handle, cause)
+}
+
+/// These messages were not acknowledged, so they may be dropped. A full queue gets the same time as
+/// a slow client.
+async fn submit_in_time(rest: Vec<Submitting>) {
+    let submitting = async {
+        for rest in rest {
+            rest.await;
+        }
+    };
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, submitting).await;
 }
 
 /// Whether the last packets are written before the socket is closed.

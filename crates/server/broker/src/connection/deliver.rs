@@ -10,7 +10,7 @@ use magpie_inbox::{AssignmentId, COPIES_MAX, Origin, QueueLock, record_identifie
 use magpie_session::Delivery;
 use magpie_state::Position;
 
-use super::{Driver, Pause, memory};
+use super::{Driver, Pause};
 use crate::clock;
 use crate::memory::Pressure;
 

@@ -10,14 +10,14 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
-use magpie_codec::{Decoder, Disconnect, Oversized, Overtaking, Packet};
+use magpie_codec::{Disconnect, Oversized, Packet};
 use magpie_session::{CloseCause, Connection, Session};
 use magpie_transport::Stream;
 use tokio_util::io::poll_read_buf;
 
 use super::input::Input;
 use super::will::WillTopic;
-use super::{Driver, End, buffer_pool};
+use super::{End, buffer_pool};
 
 /// The most bytes that are searched, in addition to one packet of the largest size.
 const SEARCHED_BYTES_MAX: usize = 1 << 20;

@@ -81,7 +81,6 @@ impl Input {
         let announced = self.announced_bytes();
         let exceeds_share =
             !may_complete && announced.is_some_and(|it| it > share.max(SOCKET_BYTES));
-
         if !is_critical && !exceeds_share {
             return usize::MAX;
         }

@@ -12,7 +12,7 @@ use magpie_state::{CloseKind, Record};
 use tracing::{debug, trace};
 
 use super::receipts::Step;
-use super::{Driver, End, confirmations, memory};
+use super::{Driver, End};
 use crate::auth::reserved_topics::is_request;
 use crate::memory::Action;
 use crate::metrics::DropCause;

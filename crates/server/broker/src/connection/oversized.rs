@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use bytes::BytesMut;
-use magpie_codec::{DecodeError, Oversized, PassedOver, ReasonCode};
+use magpie_codec::{DecodeError, Oversized, ReasonCode};
 use magpie_session::Connection;
 
 use super::Driver;

@@ -14,12 +14,11 @@ use magpie_failpoint::fail_point;
 use magpie_session::Eviction;
 use tokio_util::io::poll_read_buf;
 
-use super::memory::{self, Intake};
+use super::memory::Intake;
 use super::read_buffer::{COPIED_BYTES_MAX, ReadBuffer};
 use super::will::WillTopic;
-use super::{Driver, Opening, Pause, buffer_pool};
+use super::{Driver, Opening, Pause};
 use crate::abandoned;
-use crate::limits::publish_rate::RateVerdict;
 use crate::limits::token_bucket::TokenBucket;
 use crate::memory::{Action, Pressure};
 use crate::packet_trace::From;

@@ -1,6 +1,6 @@
 //! The rate limit on one client's PUBLISH packets: a token bucket for messages and one for bytes, each with a burst of one second.
 //!
-//! `connection::reading` counts each message here before the session sees it, and pauses or disconnects the client.
+//! `connection::rate_limit` counts each message here before the session sees it.
 
 use std::time::Instant;
 
