@@ -111,7 +111,8 @@ pub(crate) fn main() -> anyhow::Result<ExitCode> {
         child::clean_up();
         return growth::compare(&args.libtest.filters, &args.dimension, &args.log);
     }
-    let (began, totals) = (Instant::now(), Mutex::new(Totals::default()));
+    let began = Instant::now();
+    let totals = Mutex::new(Totals::default());
     let goes_on = |_: &_| args.seconds.is_none_or(|it| began.elapsed().as_secs() < it);
     let tests = tests(&args)?.take_while(goes_on).filter(|test| {
         let is_selected = args.libtest.selects(&full_name(&test.name()));

@@ -25,9 +25,12 @@ fn arguments_select_tests() -> anyhow::Result<()> {
         format!("ok. {passed} passed; 0 failed; 0 ignored; 0 measured; {rest} filtered out")
     };
     expect(&["--nocapture", "--test-threads=1", PLAN], 0, &summary(1))?;
-    expect(&["--skip", "simulation"], 0, &summary(0))?;
+    expect(&["--stored", "--skip", "simulation"], 0, &summary(0))?;
+    // By default, there are the sample, one seed and this test.
+    let default = format!("0 measured; {} filtered out", stored::sample().len() + 2);
+    expect(&["--skip", "simulation"], 0, &default)?;
     expect(&["--exact", PLAN], 0, &summary(0))?;
-    expect(&["--ignored"], 0, &summary(0))?;
+    expect(&["--stored", "--ignored"], 0, &summary(0))?;
     expect(
         &["--list", "--exact", "simulation::seed-2"],
         0,

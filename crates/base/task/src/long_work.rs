@@ -43,9 +43,10 @@ pub fn off_worker<T>(work: impl FnOnce() -> T) -> T {
 
 /// Runs a visit of `count` clients, [off the worker](off_worker) if they are many.
 pub fn visit_clients<T>(count: usize, visit: impl FnOnce() -> T) -> T {
-    match count > VISITED_ON_WORKER_MAX.get() {
-        true => off_worker(visit),
-        false => visit(),
+    if count > VISITED_ON_WORKER_MAX.get() {
+        off_worker(visit)
+    } else {
+        visit()
     }
 }
 

@@ -239,7 +239,8 @@ impl AddArgs {
 
 /// Repeats the request until all memberships have ended.
 fn close(node: &NodeHttp, filter: &str, yes: bool, json: bool) -> anyhow::Result<()> {
-    let (name, filter) = (escape(filter), filter.to_owned());
+    let name = escape(filter);
+    let filter = filter.to_owned();
     let group = GroupParams { filter };
     let members = node.count_members(&group).send()?.parse()?.members;
     if !yes && members > 0 {

@@ -33,12 +33,12 @@ pub(crate) mod window;
 
 use std::sync::Arc;
 
-pub use handle::{History, HistoryUsage};
 use magpie_control::{ControlGroup, Members};
 use magpie_partitions::Partitions;
 use tokio::sync::Semaphore;
 
 use crate::replica::blocking;
+pub use handle::{History, HistoryUsage};
 
 /// The background work on history. Cheap to clone.
 #[derive(Clone)]

@@ -26,6 +26,7 @@ pub mod replica;
 pub mod sinks;
 
 use futures::future::BoxFuture;
+
 pub use handlers::add_handlers;
 pub use history::completeness::HistoryRange;
 pub use history::fill::AwaitedPartition;

@@ -100,7 +100,8 @@ impl SinkTasks {
     /// Runs one delivery for each sink. A changed sink starts when its earlier delivery has committed the cursor.
     async fn deliver_all(&self, partition: PartitionId, group: &Partition) {
         let mut outlets = self.outlets.clone();
-        let (mut running, mut ids) = (FuturesUnordered::new(), Vec::new());
+        let mut running = FuturesUnordered::new();
+        let mut ids = Vec::new();
         loop {
             let current = Arc::clone(&outlets.borrow_and_update());
             for outlet in current.running.iter().filter(|it| !it.is_closed()) {

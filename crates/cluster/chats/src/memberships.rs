@@ -38,13 +38,13 @@ use magpie_state::{
     UserDigest, partition_of, partitions_of,
 };
 use magpie_task::Backoff;
-use marker_rounds::MarkerRounds;
-pub use markers::{Hurry, MarkedMembership};
-pub use reads::WantedTexts;
 use tokio::sync::{mpsc, watch};
 
 use crate::notices::ChatNotices;
 use crate::proto;
+use marker_rounds::MarkerRounds;
+pub use markers::{Hurry, MarkedMembership};
+pub use reads::WantedTexts;
 
 /// The timeout of one read from another node.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use losses::Losses;
 use magpie_codec::{Text, TopicName};
 use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_partitions::{ActivityKind, ChatActivity, Event, Mark, Partitions, Timeout};
@@ -20,6 +19,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::proto;
+use losses::Losses;
 
 /// Further markers are dropped while this many notices wait. The other kinds have lower limits, so that they displace no marker.
 const MARKERS_MAX: usize = 65_536;

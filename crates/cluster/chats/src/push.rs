@@ -38,12 +38,13 @@ use magpie_partitions::replica_task::{Partition, propose, rounds, uncancelled};
 use magpie_partitions::{ClusterSettings, Config, Partitions};
 use magpie_state::partition::{OpenRound, PartitionCommand, PartitionState, PushCursor, PushStep};
 use magpie_state::{ClientId, PartitionId, Position, Publish};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
 use pace::Pace;
 use recipients::Place;
 use round::{Round, Summary};
 use sent::SentEvents;
-use tokio::sync::Mutex;
-use tokio::time::Instant;
 use withdrawal::Withdrawing;
 
 const GAUGES: [&Metric<Gauge, 1>; 1] = [&magpie_metrics::PUSH_LAG_SECONDS];

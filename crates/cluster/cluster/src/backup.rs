@@ -22,11 +22,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-pub use base::BackupBase;
 use bytes::Bytes;
-use collect::{Attempt, Collected};
 use futures::future::BoxFuture;
-use history::Export;
 use magpie_backup::{Header, Progress};
 use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_delivery::qos0::Qos0Buffers;
@@ -36,13 +33,16 @@ use magpie_partitions::Partitions;
 use magpie_state::NodeId;
 use magpie_state::control::{ControlCommand, ControlState, Slowness};
 use magpie_task::Backoff;
-pub use part::{HistoryPart, WantedPart};
-use source_client::Sources;
-use spool::Spool;
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use crate::Error;
 use crate::erasure::Eraser;
+pub use base::BackupBase;
+use collect::{Attempt, Collected};
+use history::Export;
+pub use part::{HistoryPart, WantedPart};
+use source_client::Sources;
+use spool::Spool;
 
 /// A recorded backup that is this far ahead was dated by a wrong clock.
 const FUTURE_FROM_MS: u64 = 60_000;

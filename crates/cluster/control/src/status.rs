@@ -63,9 +63,10 @@ impl ControlPlane {
                 slowness: slow.get(&member.id).copied(),
                 set_aside: set_aside == Some(member.id),
                 draining: set_aside != Some(member.id)
-                    && match member.id == self.node.id() {
-                        true => self.health.is_draining(),
-                        false => peers.is_draining(member.id, self.node.config.quorum_lost_after),
+                    && if member.id == self.node.id() {
+                        self.health.is_draining()
+                    } else {
+                        peers.is_draining(member.id, self.node.config.quorum_lost_after)
                     },
                 incarnation: member.incarnation.to_string(),
                 cluster_addr: member.cluster_addr.clone(),
@@ -171,7 +172,8 @@ impl ControlPlane {
     /// lacks history, which it copies only after it has become a voter.
     fn under_replicated(&self, lacking: &[(PartitionId, NodeId)]) -> Vec<u16> {
         self.control.state(|state| {
-            let (members, settings) = (state.members(), state.settings());
+            let members = state.members();
+            let settings = state.settings();
             let wanted = members.len().min(settings.replication_factor.into());
             let counts = |node: &NodeId, partition| {
                 members.contains_key(node) && !lacking.contains(&(partition, *node))

@@ -17,14 +17,14 @@ use magpie_control::{ControlPlane, Disk, Members};
 use magpie_partitions::query::topic_filters;
 use magpie_partitions::{Error, HybridClock, Partitions};
 use magpie_state::{PartitionId, partitions_of_any};
-use settle_calls::SettleCalls;
 use tokio::time::timeout;
 use tonic::Status;
-use write_behind::WriteBehind;
 
 use crate::direct::link::retained_flush::RetainedFlush;
 use crate::retained::write_behind::{RetainedCapacity, RetainedSlot, RetainedWrite};
 use crate::{RetainedPage, proto};
+use settle_calls::SettleCalls;
+use write_behind::WriteBehind;
 
 /// Reads retained messages, stores those of QoS 0 after their delivery, and has the barriers that let a SUBSCRIBE find them. Cheap to clone.
 #[derive(Clone)]

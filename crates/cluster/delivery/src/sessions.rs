@@ -22,14 +22,14 @@ use magpie_state::{
     ClientId, ConnectionDetails, ConnectionRecord, EncodedRecords, Epoch, PartitionId, Position,
     Publish, Record, StoredSubscription,
 };
-use outbox::{OutboxParts, OutboxPause, OutboxProgress, WillCheck};
-use takeover::Takeover;
 use tokio::sync::mpsc;
 
 use crate::direct::forwarder::Forwarder;
 use crate::queued::Queued;
 use crate::subscriptions::Subscriptions;
 use crate::tail::Feeds;
+use outbox::{OutboxParts, OutboxPause, OutboxProgress, WillCheck};
+use takeover::Takeover;
 
 /// A Packet Identifier, and a partition that holds it. `None` stands for any identifier: the partition's leader runs a release that cannot
 /// list them.
@@ -293,9 +293,10 @@ impl Sessions {
             let is_bulk = matches!(&progress, Record::Progress { laggards, joined, .. } if laggards.len() + joined.len() >= Self::PROGRESS_SESSIONS_MAX);
             let records = [progress, Record::NodeAlive { at_ms }];
             let commit = self.partitions.stream(partition).commit(&records);
-            let done = match is_bulk {
-                true => self.partitions.bulk.run(commit).await,
-                false => commit.await,
+            let done = if is_bulk {
+                self.partitions.bulk.run(commit).await
+            } else {
+                commit.await
             };
             done?
                 .or(
@@ -375,7 +376,8 @@ fn parts_of(record: Record) -> Vec<Record> {
     let bytes_of = |it: &StoredSubscription| {
         it.filter.as_str().len() + it.since.len() * size_of::<(PartitionId, Position)>()
     };
-    let (mut parts, mut bytes) = (vec![Vec::new()], 0);
+    let mut parts = vec![Vec::new()];
+    let mut bytes = 0;
     for subscription in subscriptions {
         if bytes > PART_BYTES {
             parts.push(Vec::new());

@@ -23,7 +23,6 @@ mod windows;
 
 use std::sync::Arc;
 
-pub use assignments::{AssignedMessage, AssignmentTail};
 use futures::future::BoxFuture;
 use magpie_codec::{QoS, TopicFilter};
 use magpie_control::{ControlPlane, Members};
@@ -34,6 +33,7 @@ use magpie_task::Backoff;
 
 use crate::queued::Queued;
 use crate::tail::Feeds;
+pub use assignments::{AssignedMessage, AssignmentTail};
 
 /// Joins share groups, and reads and acknowledges what they assign to this node's connections. Cheap to clone.
 #[derive(Clone)]

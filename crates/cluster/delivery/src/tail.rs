@@ -13,16 +13,17 @@ mod reader;
 mod remote;
 mod serve;
 
-pub(crate) use entry::Entry;
-pub use feed::Feeds;
-pub(crate) use interest::Interest;
 use magpie_partitions::Partitions;
 use magpie_partitions::interface::group_ids::group_of;
 use magpie_state::{LogMessage, NodeId, PartitionId};
 use magpie_task::Backoff;
+use tokio::sync::watch;
+
+pub(crate) use entry::Entry;
+pub use feed::Feeds;
+pub(crate) use interest::Interest;
 pub(crate) use reader::{Read, Reader};
 use remote::RemoteTail;
-use tokio::sync::watch;
 
 const LOG: &str = "magpie_cluster::tail";
 

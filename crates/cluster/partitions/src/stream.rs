@@ -17,19 +17,19 @@ mod sender;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-pub use append::{Appended, PendingWill, check, propose_append};
-use held::Held;
 use magpie_raft::ClusterFormat;
 use magpie_state::partition::Rejection;
 use magpie_state::{ClientId, EncodedRecords, PartitionId, Record};
-use overdue::Overdue;
-use refusals::MemoryRefusals;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 use crate::interface::status::fatal_switch::FatalSwitch;
 use crate::outages::Outages;
 use crate::{Committed, Error, Exception, Partitions, Submitted};
+pub use append::{Appended, PendingWill, check, propose_append};
+use held::Held;
+use overdue::Overdue;
+use refusals::MemoryRefusals;
 
 const LOG: &str = "magpie_cluster::stream";
 

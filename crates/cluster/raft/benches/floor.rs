@@ -12,14 +12,15 @@ use std::time::Duration;
 use std::{env, fs, io};
 
 use futures::stream::{BoxStream, StreamExt as _};
-use proto::raft_client::RaftClient;
-use proto::raft_server::{Raft, RaftServer};
-use proto::{AppendReply, AppendRequest, Entry};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming};
+
+use proto::raft_client::RaftClient;
+use proto::raft_server::{Raft, RaftServer};
+use proto::{AppendReply, AppendRequest, Entry};
 
 #[allow(dead_code, reason = "the benchmark uses only appends")]
 #[path = "../src/proto.rs"]

@@ -120,7 +120,8 @@ impl Bridge {
         if self.target.version != MqttVersion::V3_1_1 || !matches_again {
             return false;
         }
-        let (server, client_id) = (&self.target.servers[0], self.client_id("probe"));
+        let server = &self.target.servers[0];
+        let client_id = self.client_id("probe");
         let opening = self.negotiate(server, ProtocolVersion::V5, &client_id);
         let Ok(Some(connection)) = within(timeout, opening).await else {
             return false;
@@ -265,7 +266,8 @@ impl Session {
                 connected.map_err(Failure::before_sending)?
             }
         };
-        let (bridge, pace) = (&self.bridge, &mut self.pace);
+        let bridge = &self.bridge;
+        let pace = &mut self.pace;
         let refusal =
             pipeline::publish(bridge, &mut connection, pace, events, accepted, timeout).await?;
         // A MagpieMQ cluster accepts nothing more on a connection on which it has refused a message.

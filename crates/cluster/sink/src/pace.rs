@@ -69,8 +69,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn every_second_is_near_the_rate_and_none_above() {
         for (rate, parts) in [(1, 20), (7, 20), (39, 20), (100, 20), (100, 1), (5001, 20)] {
-            let (mut pace, mut times) = (Pace::new(NonZeroU32::new(rate), parts), Vec::new());
-            let (began, rate) = (Instant::now(), rate as usize);
+            let mut pace = Pace::new(NonZeroU32::new(rate), parts);
+            let mut times = Vec::new();
+            let began = Instant::now();
+            let rate = rate as usize;
             while began.elapsed() < Duration::from_secs(10) {
                 match pace.take(times.len() % 7 + 1) {
                     0 => tokio::time::sleep_until(pace.next()).await,

@@ -73,9 +73,10 @@ pub(crate) fn servers(
 ) -> Result<Vec<String>, Invalid> {
     let parse = |server: &str| {
         let server: Authority = server.parse().ok()?;
-        let port = match server.as_str() == server.host() {
-            true => default_port?,
-            false => server.port_u16()?,
+        let port = if server.as_str() == server.host() {
+            default_port?
+        } else {
+            server.port_u16()?
         };
         (port > 0 && !server.host().is_empty()).then(|| format!("{}:{port}", server.host()))
     };

@@ -90,9 +90,10 @@ fn sender(destination: &Destination) -> Sender {
 /// Sends `events` until all are accepted or an attempt fails. The accepted ones are removed.
 async fn deliver(link: &mut Link, events: &mut &[Event]) -> Result<(), Failure> {
     while !events.is_empty() {
-        let outcome = match link.suspects(&events[0]) {
-            true => link.examine(events).await,
-            false => link.send(events).await,
+        let outcome = if link.suspects(&events[0]) {
+            link.examine(events).await
+        } else {
+            link.send(events).await
         };
         *events = &events[outcome.accepted..];
         outcome.failure.map_or(Ok(()), Err)?;

@@ -77,7 +77,8 @@ impl BlockWriter {
 /// # Errors
 /// [`Error::Malformed`].
 pub fn entries(block: &[u8]) -> Result<Vec<Entry<'_>>, Error> {
-    let (mut slot, mut entries) = (Slot::default(), Vec::new());
+    let mut slot = Slot::default();
+    let mut entries = Vec::new();
     while slot.advance(block).ok_or(Error::Malformed)? {
         entries.push(slot.entry(block));
     }

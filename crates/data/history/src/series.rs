@@ -171,9 +171,10 @@ impl Series {
     }
 
     fn check_open(&self) -> Result<(), Error> {
-        match self.is_closed.load(Ordering::Relaxed) {
-            true => Err(Error::Closed),
-            false => Ok(()),
+        if self.is_closed.load(Ordering::Relaxed) {
+            Err(Error::Closed)
+        } else {
+            Ok(())
         }
     }
 

@@ -128,7 +128,8 @@ impl Assignments {
         count_max: usize,
         is_subscribed: impl Fn(&TopicFilter) -> bool,
     ) -> Option<(PartitionId, Vec<Deferred>)> {
-        let (known, members) = (&self.known, &self.members);
+        let known = &self.known;
+        let members = &self.members;
         let is_deferred = |known: &Known| known.stage == Stage::Deferred;
         self.deferred
             .retain(|id| known.get(id).is_some_and(is_deferred));
@@ -402,7 +403,8 @@ mod tests {
         for position in [1, 2, 3] {
             assert!(offer(&mut shared, 1, position, QoS::ExactlyOnce));
         }
-        let (sent, deferred) = (id_of(1, 1), id_of(1, 3));
+        let sent = id_of(1, 1);
+        let deferred = id_of(1, 3);
         shared.note_sent(sent);
         shared.defer(deferred);
         // An earlier connection sent this one, so its filter is unknown.

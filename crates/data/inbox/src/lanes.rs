@@ -179,7 +179,8 @@ impl Lanes {
         position: Position,
         has_space: bool,
     ) -> Verdict {
-        let (ahead_max, is_persistent) = (self.ahead_max, self.is_persistent);
+        let ahead_max = self.ahead_max;
+        let is_persistent = self.is_persistent;
         // The tail has already offered every earlier message.
         let before = Position(position.0 - 1);
         if !is_persistent {

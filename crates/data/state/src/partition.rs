@@ -30,6 +30,26 @@ mod takeovers;
 
 use std::collections::HashSet;
 
+use bytes::Bytes;
+use magpie_codec::PacketId;
+use magpie_failpoint::{Exempt, exempt};
+
+use self::archive::history_quota::HistoryQuota;
+use self::batches::skipped::Skipped;
+use self::batches::streams::Streams;
+use self::erasures::copy_topics::CopyTopics;
+use self::messages::expiries::Expiries;
+use self::messages::keys::Keys;
+use self::messages::received::Received;
+use self::messages::retained_order::Clearings;
+use self::rows::table;
+use self::takeovers::fences::Fences;
+use self::takeovers::predecessors::Predecessors;
+use crate::machine::CHANGED_MAX;
+use crate::{
+    ClientId, DecodeError, Epoch, Erasures, NodeIncarnation, PartitionId, Position, Row, RowEdits,
+    Shard, StateMachine, Tables, Version,
+};
 pub use archive::awaited_history::AwaitedHistory;
 pub use archive::history::{
     DISORDER_MS_MAX, HistoryCommand, HistoryExtent, HistoryFloor, HistoryGap, HistoryState,
@@ -43,7 +63,6 @@ pub use archive::sinks::{
 pub use batches::append::Append;
 pub use batches::skipped::Skip;
 pub use batches::streams::ANSWERS_KEPT;
-use bytes::Bytes;
 pub use chats::memberships::{Backfill, BackfillStep, TopicMemberships};
 pub use chats::push::{
     OpenRound, PushCursor, PushCursors, PushStep, QUEUED_WITHDRAWALS_MAX, QueuedWithdrawal,
@@ -65,8 +84,6 @@ pub use limits::memory_share::MemoryShare;
 pub use limits::reserve::light_amount_max;
 pub use limits::usage::{HeavyUser, SharedLimit};
 pub use limits::weights::MemoryWeights;
-use magpie_codec::PacketId;
-use magpie_failpoint::{Exempt, exempt};
 pub use messages::received::retry_digest;
 pub use messages::retained::{Retained, RetainedMessages};
 pub use messages::scheduled::{Schedule, Scheduled};
@@ -86,23 +103,6 @@ pub use sessions::{
 };
 pub use share_groups::{
     ASSIGNMENT_BYTES, Assigned, ShareGroup, ShareGroups, ShareMember, ShareMemberId,
-};
-
-use self::archive::history_quota::HistoryQuota;
-use self::batches::skipped::Skipped;
-use self::batches::streams::Streams;
-use self::erasures::copy_topics::CopyTopics;
-use self::messages::expiries::Expiries;
-use self::messages::keys::Keys;
-use self::messages::received::Received;
-use self::messages::retained_order::Clearings;
-use self::rows::table;
-use self::takeovers::fences::Fences;
-use self::takeovers::predecessors::Predecessors;
-use crate::machine::CHANGED_MAX;
-use crate::{
-    ClientId, DecodeError, Epoch, Erasures, NodeIncarnation, PartitionId, Position, Row, RowEdits,
-    Shard, StateMachine, Tables, Version,
 };
 
 /// The state of one partition, of which each replica has a copy.

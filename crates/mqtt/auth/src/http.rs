@@ -122,7 +122,8 @@ impl Hook {
         let token = read_token(config)?;
         let mut current = self.token.lock();
         if token.is_empty && !current.is_empty {
-            let (key, what) = ("http_token_file", "the file is empty".to_owned());
+            let key = "http_token_file";
+            let what = "the file is empty".to_owned();
             return Err(Error::Value { key, what });
         }
         *current = token;

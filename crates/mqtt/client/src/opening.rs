@@ -84,7 +84,8 @@ async fn connect(options: &Options) -> io::Result<TcpStream> {
 
 /// The value of the `Host` header: the server as it is written in a URL.
 fn host_field(options: &Options) -> String {
-    let (host, port) = (&options.host, options.port);
+    let host = &options.host;
+    let port = options.port;
     if options.unix_socket.is_some() {
         return "localhost".to_owned();
     }

@@ -697,7 +697,8 @@ mod tests {
     #[test]
     fn the_leader_warns_before_a_limit_is_reached() {
         let used = |part, leading| {
-            let (mut status, settings) = (status(), Default::default());
+            let mut status = status();
+            let settings = Default::default();
             status.groups[1].leading = leading;
             status.groups[1].holds = Some(PartitionContents {
                 limits_used: vec![("keys_max", part), ("sessions_max", 0.1)],

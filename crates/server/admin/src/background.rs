@@ -63,9 +63,10 @@ pub(crate) async fn sample_recent(state: SharedState) {
         let Ok(cluster) = state.formed_cluster() else {
             continue;
         };
-        match std::mem::replace(&mut has_begun, true) {
-            true => state.recent.record(at_ms, &cluster.loads.all()),
-            false => state.recent.begin(&cluster.loads.all()),
+        if std::mem::replace(&mut has_begun, true) {
+            state.recent.record(at_ms, &cluster.loads.all())
+        } else {
+            state.recent.begin(&cluster.loads.all())
         }
     }
 }

@@ -107,9 +107,12 @@ impl Timeline {
             });
             // A node that was started again counts from nothing.
             let has_restarted = load.uptime_s < before.uptime_s;
-            let since = |now: u64, then: u64| match has_restarted {
-                true => now,
-                false => now.saturating_sub(then),
+            let since = |now: u64, then: u64| {
+                if has_restarted {
+                    now
+                } else {
+                    now.saturating_sub(then)
+                }
             };
             minute.received += since(load.messages_received, before.messages_received);
             minute.sent += since(load.messages_sent, before.messages_sent);

@@ -52,11 +52,6 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use auth::AuthExchange;
-use confirmations::Confirmations;
-use history::HistoryRequests;
-use idle::Idle;
-use input::Input;
 use magpie_cluster::Cluster;
 use magpie_codec::{Decoder, ReasonCode};
 use magpie_inbox::Inbox;
@@ -65,19 +60,8 @@ use magpie_session::{CloseCause, Eviction};
 use magpie_state::{CloseKind, SessionProgress, partition_of};
 use magpie_task::Backoff;
 use magpie_transport::{Peer, Stream};
-use memory::{Intake, WithShare};
-use opening::Opening;
-use pacing::AckWindow;
-use pause::Pause;
-pub(crate) use pause::wake_paused;
-use rate_limit::RateLimit;
-pub(crate) use shared::Shared;
-use subscription_change::BackendChanges;
-use timer::Timer;
-pub(crate) use timer::coarse::CoarseTimers;
 use tokio::sync::oneshot;
 use tracing::{Span, debug_span, field};
-use writer::Writer;
 
 use crate::auth::permissions::Permissions;
 use crate::delivery::inbox_reads;
@@ -90,6 +74,22 @@ use crate::publish::{Publisher, Submitting};
 use crate::sessions::persistent::PersistentSession;
 use crate::subscribe::Subscribing;
 use crate::task;
+use auth::AuthExchange;
+use confirmations::Confirmations;
+use history::HistoryRequests;
+use idle::Idle;
+use input::Input;
+use memory::{Intake, WithShare};
+use opening::Opening;
+use pacing::AckWindow;
+use pause::Pause;
+pub(crate) use pause::wake_paused;
+use rate_limit::RateLimit;
+pub(crate) use shared::Shared;
+use subscription_change::BackendChanges;
+use timer::Timer;
+pub(crate) use timer::coarse::CoarseTimers;
+use writer::Writer;
 
 /// The most rounds in one poll before the task yields.
 const ROUNDS_MAX: usize = 16;
@@ -358,7 +358,8 @@ impl Driver {
         let (Some(session), None) = (self.session.session(), &self.end) else {
             return;
         };
-        let (cluster, handle) = (&self.node.cluster, &self.handle);
+        let cluster = &self.node.cluster;
+        let handle = &self.handle;
         let partitions = self.node.clients.subscribers.positions.partitions();
         let is_subscribing = self.subscribing.holds_deliveries();
         let mailbox = WithShare(&handle.mailbox, pressure);

@@ -120,7 +120,8 @@ fn accept(
     acceptor: &Arc<Acceptor>,
 ) {
     let opened_at = Instant::now();
-    let (gate, metrics) = (&acceptor.gate, &acceptor.gate.metrics);
+    let gate = &acceptor.gate;
+    let metrics = &acceptor.gate.metrics;
     let listener = gate.access.listeners.get(kind.listener);
     let refuse = |counter, why| {
         listener.refused.increment(1);
@@ -171,7 +172,8 @@ fn accept(
 
 /// Serves a stream that has no socket. Of the limits, only the numbers of connections apply.
 pub(crate) fn accept_in_memory(stream: Stream, acceptor: &Acceptor) {
-    let (slots, metrics) = (&acceptor.slots, &acceptor.gate.metrics);
+    let slots = &acceptor.slots;
+    let metrics = &acceptor.gate.metrics;
     let (Some(slot), Some(half_open)) = (slots.take(), slots.take_half_open()) else {
         return metrics.refused_connection_limit.increment(1);
     };
@@ -209,7 +211,8 @@ fn can_send_refusal(transport: Transport, acceptor: &Acceptor) -> bool {
 
 /// Runs the steps before MQTT within the CONNECT timeout. `None` means that the connection was refused and counted.
 async fn open_in_time(acceptor: &Acceptor, incoming: Incoming) -> Option<Opened> {
-    let (remote, kind) = (incoming.remote, incoming.kind);
+    let remote = incoming.remote;
+    let kind = incoming.kind;
     if kind.transport == Transport::Tcp && !kind.has_proxy_header {
         // Plain TCP has no handshake to time out; the session enforces the CONNECT timeout.
         return open_mqtt(acceptor, incoming).await;

@@ -17,16 +17,17 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use std::{fmt, io, thread};
 
+use magpie_codec::Text;
+use magpie_task::Throttle;
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, watch};
+use tracing::warn;
+
 pub use actions::Action;
 use actions::Actions;
 pub(crate) use census::CONNECTION_BYTES;
 use census::Summary;
-use magpie_codec::Text;
-use magpie_task::Throttle;
-use parking_lot::Mutex;
 pub(crate) use pressure::{Level, Pressure};
-use tokio::sync::{Semaphore, watch};
-use tracing::warn;
 
 /// The interval between samples near the limit.
 const SAMPLE_EVERY: Duration = Duration::from_millis(20);

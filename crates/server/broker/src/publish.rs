@@ -29,11 +29,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Instant;
 
-use batch::PartitionBatch;
 use bytes::Bytes;
-use check::{Check, Subject};
-pub(crate) use http_api::publish as publish_by_api;
-pub use http_api::{Accepted, NewMessage, NotPublished};
 use magpie_cluster::{
     Cluster, Direct, DirectOutcome, Exception, Qos0Copies, RetainedSlot, RetainedWrite, Retry,
     Submitted,
@@ -46,10 +42,6 @@ use magpie_state::{
     ClientId, Condition, Dedup, Epoch, Extensions, PartitionId, Position, Publish, PublishHead,
     PublishKey, Reach,
 };
-pub(crate) use packet_ids::InheritedIds;
-use refusal::{Cause, Refusal};
-use scheduled::Delay;
-pub(crate) use strict_order::StrictOrder;
 
 use crate::delivery::fan_out::{Deliverer, Published};
 use crate::delivery::subscribers::TopicMatch;
@@ -57,6 +49,14 @@ use crate::handle::Handle;
 use crate::latency::{Histogram, PublishTimer};
 use crate::mailbox::{Mailbox, MailboxEvent};
 use crate::unavailable;
+use batch::PartitionBatch;
+use check::{Check, Subject};
+pub(crate) use http_api::publish as publish_by_api;
+pub use http_api::{Accepted, NewMessage, NotPublished};
+pub(crate) use packet_ids::InheritedIds;
+use refusal::{Cause, Refusal};
+use scheduled::Delay;
+pub(crate) use strict_order::StrictOrder;
 
 /// The user property that carries the publisher's idempotency key.
 pub(crate) const KEY_PROPERTY: &str = "magpie-key";
@@ -310,9 +310,10 @@ impl Publisher {
         }
         self.awaiting_both.swap_remove(at);
         // Subscribers got the message directly, so it has no log position to report.
-        Some(match is_success {
-            true => Answer::Published(Ok(ReasonCode::Success)),
-            false => answer,
+        Some(if is_success {
+            Answer::Published(Ok(ReasonCode::Success))
+        } else {
+            answer
         })
     }
 

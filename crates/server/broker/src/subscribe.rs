@@ -252,8 +252,10 @@ impl Subscribing {
     /// Starts the operations ahead of the first held PUBLISH; their results arrive through the mailbox. Call it only when all published messages are
     /// acknowledged.
     pub(crate) fn begin(&mut self, context: SubscribeContext<'_>) {
-        let (cluster, handle) = (context.cluster, context.handle);
-        let (mut number, mut batch) = (self.first, WatchBatch::default());
+        let cluster = context.cluster;
+        let handle = context.handle;
+        let mut number = self.first;
+        let mut batch = WatchBatch::default();
         for pending in &mut self.pending {
             match pending {
                 Pending::Subscribe {
@@ -328,7 +330,8 @@ impl Subscribing {
 
     /// Commits that the retained messages of a session are delivered. Only while nothing is pending.
     pub(crate) fn note(&mut self, context: SubscribeContext<'_>, record: Record) {
-        let (cluster, handle) = (context.cluster.clone(), Arc::clone(context.handle));
+        let cluster = context.cluster.clone();
+        let handle = Arc::clone(context.handle);
         debug_assert!(self.is_idle(), "only the first operation commits");
         self.pending.push_back(Pending::Note);
         task::spawn(note(cluster, handle, record));
@@ -380,7 +383,8 @@ impl Subscribing {
                     new: inserting.new,
                     has_changed: inserting.has_changed,
                 };
-                let (commit, retained) = (inserting.commit, inserting.retained);
+                let commit = inserting.commit;
+                let retained = inserting.retained;
                 let replays = inserting.replays;
                 if commit.is_some() || !retained.is_empty() || !replays.is_empty() {
                     let may_owe = subscriptions.iter().any(|it| it.replaces);
@@ -406,10 +410,8 @@ impl Subscribing {
                         filters: filters.clone(),
                         inflight: session.map_or_else(Vec::new, Inbox::unbound),
                     };
-                    let (retained, end) = (
-                        RetainedRead::default(),
-                        context.end_of_replays(filters, inbox),
-                    );
+                    let retained = RetainedRead::default();
+                    let end = context.end_of_replays(filters, inbox);
                     let settled =
                         context.settle(Some(record), retained, HashSet::new(), Vec::new(), end)?;
                     return self.settled(context, inbox, settled);
@@ -567,7 +569,8 @@ impl Subscribing {
             } = pending
             {
                 let filters: Vec<_> = subscriptions.iter().map(wanted).collect();
-                let (cluster, shares) = (context.cluster, context.shares);
+                let cluster = context.cluster;
+                let shares = context.shares;
                 give_back(cluster, shares, context.handle, &filters, &watched);
             }
         }

@@ -370,7 +370,8 @@ impl Loader {
             if let Some(Some(replica)) = &replica {
                 replica.add_erasures_after_fork(&self.directories, &mut known)?;
             }
-            let (filter, mut left_out) = (known.filter().clone(), Vec::new());
+            let filter = known.filter().clone();
+            let mut left_out = Vec::new();
             let message = &mut |mut row: StoredRow| {
                 let position = PartitionState::message_of_row(&row.0).unwrap_or_default();
                 if !RecordFate::of(&row.1, |it| filter.reason(it, position)).apply(&mut row.1) {

@@ -140,7 +140,8 @@ impl PageReader {
 
     /// All of history is one window, because merged runs may be large, and a part of one costs as much to read as the whole.
     fn read_history(&self, start: u64, from_ms: u64) -> Result<Page, Error> {
-        let (filters, now) = (&self.outlet.filters, self.outlet.clock.later());
+        let filters = &self.outlet.filters;
+        let now = self.outlet.clock.later();
         let mut rules = self.archive.rules();
         rules.retain(|it| filters.iter().any(|filter| it.rule.filter.overlaps(filter)));
         let views: Vec<View> = rules.iter().map(|it| it.series.view()).collect();
@@ -200,8 +201,11 @@ impl PageReader {
             .as_ref()
             .map_err(|_| Error::Closed)?
             .shape();
-        let (mut bytes, mut evaluated, mut visits) = (0, 0, 0);
-        let (mut last_topic, mut last_position) = (Vec::new(), 0);
+        let mut bytes = 0;
+        let mut evaluated = 0;
+        let mut visits = 0;
+        let mut last_topic = Vec::new();
+        let mut last_position = 0;
         let end = scan(views, selection, |found| {
             let entry = found.entry();
             let is_gone = entry.is_none_or(|it| now.has_passed(archived_of(&it).expires_ms()));
@@ -224,9 +228,10 @@ impl PageReader {
                     bytes += event.message.bytes() + event.line.as_ref().map_or(0, String::len);
                     // While the receiver is down, the cursor still passes the messages that expire,
                     // and counts them before they leave the disk.
-                    let is_full = match page.events.is_empty() {
-                        true => page.omitted.expired > 0,
-                        false => bytes > BATCH_BYTES,
+                    let is_full = if page.events.is_empty() {
+                        page.omitted.expired > 0
+                    } else {
+                        bytes > BATCH_BYTES
                     };
                     if is_full {
                         return ControlFlow::Break(page.cursor_behind(&last_topic, last_position));

@@ -128,7 +128,8 @@ mod tests {
 
     #[test]
     fn a_round_has_the_highest_marker_and_only_its_first_caller_has_moved_it() {
-        let (mut waiting, mut outcomes) = (Waiting::default(), Vec::new());
+        let mut waiting = Waiting::default();
+        let mut outcomes = Vec::new();
         for read in [5, 9, 9, 7] {
             let (caller, outcome) = oneshot::channel();
             waiting.0.push((Position(read), caller));

@@ -136,9 +136,10 @@ impl Loads {
             .into_iter()
             .filter_map(|(id, name)| {
                 let is_this = id.node == self.node.id();
-                let load = match is_this {
-                    true => Some(self.own_load()),
-                    false => self.members.peers.load_of(id, OLD_AFTER),
+                let load = if is_this {
+                    Some(self.own_load())
+                } else {
+                    self.members.peers.load_of(id, OLD_AFTER)
                 };
                 load.map(|load| NodeLoad {
                     node: id.node,

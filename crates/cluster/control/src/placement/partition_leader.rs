@@ -405,7 +405,8 @@ impl PartitionLeader {
         for stream in over {
             self.refuse_everywhere(stream).await;
             tracing::debug!(target: LOG, group = %group.group(), node = %stream.node, life = %stream.incarnation, "ending a stream");
-            let (command, began) = (PartitionCommand::EndStream { stream }, Instant::now());
+            let command = PartitionCommand::EndStream { stream };
+            let began = Instant::now();
             let step = async || {
                 let proposal = tokio::time::timeout(CHANGE_WITHIN, group.propose(command.encode()));
                 proposal.await.is_ok_and(|outcome| outcome.is_ok())
@@ -425,11 +426,12 @@ impl PartitionLeader {
                 is_applied
             };
             loop {
-                let is_applied =
-                    match group.with_state(|state| state.sessions().ends_at_once(stream)) {
-                        true => step().await,
-                        false => self.partitions.bulk.run(paced_step()).await,
-                    };
+                let is_applied = if group.with_state(|state| state.sessions().ends_at_once(stream))
+                {
+                    step().await
+                } else {
+                    self.partitions.bulk.run(paced_step()).await
+                };
                 if !is_applied {
                     return;
                 }

@@ -19,10 +19,11 @@ use magpie_partitions::{Direct, DirectOutcome, HybridClock};
 use magpie_rpc::Channels;
 use magpie_state::NodeId;
 use parking_lot::{Mutex, RwLock};
-use sender::{Burst, LinkQueue};
 use smallvec::SmallVec;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, debug_span};
+
+use sender::{Burst, LinkQueue};
 
 const LOG: &str = "magpie_cluster::direct::link";
 

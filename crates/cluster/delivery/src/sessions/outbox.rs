@@ -25,14 +25,14 @@ use magpie_partitions::{proto, query};
 use magpie_state::partition::{AppendAnswer, OutboxBatch, PartitionAnswer, PartitionCommand};
 use magpie_state::{Epoch, NodeId, NodeIncarnation, PartitionId, Publish, Record};
 use magpie_task::Backoff;
-pub use pause::OutboxPause;
-pub use progress::OutboxProgress;
 use tokio::task::JoinSet;
-use wills::WillFilter;
-pub use wills::{DueWill, WillCheck, WillFate};
 
 use super::Sessions;
 use crate::tail::barrier::TailBarrier;
+pub use pause::OutboxPause;
+pub use progress::OutboxProgress;
+use wills::WillFilter;
+pub use wills::{DueWill, WillCheck, WillFate};
 
 const LOG: &str = "magpie_cluster::sessions::outbox";
 

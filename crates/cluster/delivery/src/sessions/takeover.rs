@@ -46,24 +46,26 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use detaching::Detaching;
 use magpie_codec::Text;
 use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_failpoint::fail_point;
-use magpie_partitions::stream::{Stream};
-use magpie_partitions::{Attach, Attached, Detach, Error, Event, Handover, Partitions, Submitted, Timeout};
+use magpie_partitions::stream::Stream;
+use magpie_partitions::{
+    Attach, Attached, Detach, Error, Event, Handover, Partitions, Submitted, Timeout,
+};
 use magpie_state::partition::Superseded;
 use magpie_state::{
     ClientId, CloseKind, Epoch, NodeIncarnation, PartitionId, Record, SessionProgress,
 };
 use magpie_task::{Backoff, OpaqueArc};
-use pending::{Attaching, Pending};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tonic::Status;
 
 use crate::proto;
 use crate::sessions::outbox::OutboxProgress;
+use detaching::Detaching;
+use pending::{Attaching, Pending};
 
 /// How long a CONNACK waits for the previous node to confirm, beyond the cluster's latency.
 const CONFIRM_WITHIN: Duration = Duration::from_millis(500);

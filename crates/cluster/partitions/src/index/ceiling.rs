@@ -56,7 +56,8 @@ impl PartitionIndex {
     /// Compares the index with its ceiling. Returns the least pause before the next call.
     pub(super) async fn measure(&self) -> Duration {
         // A follower measures the size too, so that it is ready when it is elected.
-        let (mut amounts, mut topics) = (Amounts::default(), 0);
+        let mut amounts = Amounts::default();
+        let mut topics = 0;
         if self.group.is_leader() && self.size_and_limits().1.is_some() {
             magpie_task::scan(0, |step| {
                 let has_more = self.followed.lock().index.add_amounts(step, &mut amounts);

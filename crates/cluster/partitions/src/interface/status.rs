@@ -360,7 +360,8 @@ impl PartitionContents {
         settings: &crate::ClusterSettings,
         partitions: u16,
     ) -> Self {
-        let (attached, scheduled) = (state.sessions().attached_count(), state.schedule().size());
+        let attached = state.sessions().attached_count();
+        let scheduled = state.schedule().size();
         let limited = [
             (
                 "sessions_max",

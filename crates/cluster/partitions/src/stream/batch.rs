@@ -48,7 +48,9 @@ impl Batch {
     pub(super) fn take(seq: u64, waiting: &mut VecDeque<Item>) -> Option<Self> {
         let mut members = Vec::new();
         let mut parts: Vec<Bytes> = Vec::new();
-        let (mut bytes, mut count, mut has_control) = (0, 0u32, false);
+        let mut bytes = 0;
+        let mut count = 0u32;
+        let mut has_control = false;
         while let Some(item) = waiting.front() {
             let next = &item.records.encoded;
             let full =

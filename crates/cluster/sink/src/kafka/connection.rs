@@ -79,11 +79,12 @@ impl Connection {
     pub(super) async fn metadata(&mut self, topic: &str) -> Result<Metadata, Failure> {
         let version = self.version(ApiKey::Metadata, METADATA)?;
         let named = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
-        let request = match version < METADATA_WITHOUT_CREATION {
-            true => MetadataRequest::default().with_topics(None),
-            false => MetadataRequest::default()
+        let request = if version < METADATA_WITHOUT_CREATION {
+            MetadataRequest::default().with_topics(None)
+        } else {
+            MetadataRequest::default()
                 .with_topics(Some(vec![named]))
-                .with_allow_auto_topic_creation(false),
+                .with_allow_auto_topic_creation(false)
         };
         response::metadata(
             self.call(ApiKey::Metadata, version, &request).await?,
@@ -172,18 +173,18 @@ impl Connection {
         let length = frame.len() as u32 - 4;
         frame[..4].copy_from_slice(&length.to_be_bytes());
 
-        let closed = match key == ApiKey::Produce {
-            true => "Kafka closed the connection",
-            false => {
-                "Kafka closed the connection, which it also does if the sink's TLS or SASL settings do not match the listener"
-            }
+        let closed = if key == ApiKey::Produce {
+            "Kafka closed the connection"
+        } else {
+            "Kafka closed the connection, which it also does if the sink's TLS or SASL settings do not match the listener"
         };
         let response = self.exchange(&frame).await;
         let mut response = Reader::new(response.map_err(|error| broken(&error, closed))?.into());
         self.used_at = Instant::now();
-        match response.i32()? == self.correlation_id {
-            true => Ok(response),
-            false => Err(response::malformed()),
+        if response.i32()? == self.correlation_id {
+            Ok(response)
+        } else {
+            Err(response::malformed())
         }
     }
 

@@ -41,7 +41,9 @@ pub(super) async fn publish(
     accepted: &mut Accepted,
     timeout: Duration,
 ) -> Result<Option<Failure>, Failure> {
-    let (mut pipeline, mut began, mut answered) = (Pipeline::new(events), None, Instant::now());
+    let mut pipeline = Pipeline::new(events);
+    let mut began = None;
+    let mut answered = Instant::now();
     loop {
         let may_send = pipeline.refusal.is_none()
             && began.is_none_or(|it: Instant| it.elapsed() < SENDING_MAX);
@@ -105,7 +107,8 @@ const fn can_be_overtaken(event: &Event, terms: &Terms) -> bool {
 
 impl<'a> Pipeline<'a> {
     fn new(events: &'a [&'a Event]) -> Self {
-        let (mut successors, mut ready) = (vec![None; events.len()], VecDeque::new());
+        let mut successors = vec![None; events.len()];
+        let mut ready = VecDeque::new();
         let mut last = HashMap::new();
         for (at, event) in events.iter().enumerate() {
             match last.insert(event.message.topic.as_str(), at) {

@@ -53,7 +53,8 @@ pub(super) async fn start(tls: Option<TlsAcceptor>) -> (u16, Arc<Mutex<State>>) 
     tokio::spawn(async move {
         while let Ok((socket, _)) = listener.accept().await {
             shared.lock().connections += 1;
-            let (tls, state) = (tls.clone(), Arc::clone(&shared));
+            let tls = tls.clone();
+            let state = Arc::clone(&shared);
             tokio::spawn(async move { serve(secure(socket, tls).await?, port, &state).await });
         }
     });
@@ -75,7 +76,8 @@ async fn serve(mut stream: Box<dyn ByteStream>, port: u16, state: &Mutex<State>)
         }
         stream.read_exact(&mut frame).await.ok()?;
         let mut request = &frame[..];
-        let (key, _version) = (request.get_i16(), request.get_i16());
+        let key = request.get_i16();
+        let _version = request.get_i16();
         let mut out = vec![0; 4];
         out.put_i32(request.get_i32());
         skip_string(&mut request);
@@ -163,7 +165,8 @@ fn produce(mut request: &[u8], state: &mut State, out: &mut Vec<u8>) {
     put_string("events", out);
     out.put_i32(partitions);
     for _ in 0..partitions {
-        let (partition, length) = (request.get_i32(), request.get_i32() as usize);
+        let partition = request.get_i32();
+        let length = request.get_i32() as usize;
         let batch = request.split_off(..length).unwrap();
         let error = match state.error {
             _ if acks != -1 => 21,

@@ -46,7 +46,8 @@ pub(super) async fn start(tls: Option<TlsAcceptor>) -> (u16, Arc<Mutex<State>>) 
     let shared = Arc::clone(&state);
     tokio::spawn(async move {
         while let Ok((socket, _)) = listener.accept().await {
-            let (tls, state) = (tls.clone(), Arc::clone(&shared));
+            let tls = tls.clone();
+            let state = Arc::clone(&shared);
             tokio::spawn(async move { serve(secure(socket, tls).await?, &state).await });
         }
     });
@@ -55,8 +56,11 @@ pub(super) async fn start(tls: Option<TlsAcceptor>) -> (u16, Arc<Mutex<State>>) 
 
 /// Answers all packets of a read together.
 async fn serve(mut stream: Box<dyn ByteStream>, state: &Mutex<State>) -> Option<()> {
-    let (mut decoder, mut unread) = (Decoder::server(Limits::default()), BytesMut::new());
-    let (mut is_open, mut number, mut messages) = (true, 0, 0);
+    let mut decoder = Decoder::server(Limits::default());
+    let mut unread = BytesMut::new();
+    let mut is_open = true;
+    let mut number = 0;
+    let mut messages = 0;
     while is_open {
         unread.reserve(1 << 16);
         stream
@@ -64,7 +68,8 @@ async fn serve(mut stream: Box<dyn ByteStream>, state: &Mutex<State>) -> Option<
             .await
             .ok()
             .filter(|it| *it > 0)?;
-        let (mut out, mut in_flight) = (BytesMut::new(), 0);
+        let mut out = BytesMut::new();
+        let mut in_flight = 0;
         while is_open && let Some(packet) = decoder.decode(&mut unread).unwrap() {
             let mut state = state.lock();
             in_flight += usize::from(matches!(packet, Packet::Publish(_)));

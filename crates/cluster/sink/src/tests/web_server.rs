@@ -48,7 +48,8 @@ impl WebServer {
         tokio::spawn(async move {
             for connection in 0..usize::MAX {
                 let (socket, _) = listener.accept().await.unwrap();
-                let (tls, state) = (tls.clone(), Arc::clone(&shared));
+                let tls = tls.clone();
+                let state = Arc::clone(&shared);
                 tokio::spawn(
                     async move { serve(secure(socket, tls).await?, connection, &state).await },
                 );

@@ -76,7 +76,8 @@ impl RunWriter {
 
     /// Appends an entry, which must be ordered after all earlier ones.
     pub(crate) fn push(&mut self, entry: &Entry<'_>) -> Result<(), Error> {
-        let (position, time_ms) = (entry.position, entry.time_ms);
+        let position = entry.position;
+        let time_ms = entry.time_ms;
         if self.block.bytes().is_empty() {
             debug_assert!(
                 self.first_key.is_empty(),
@@ -109,9 +110,10 @@ impl RunWriter {
         }
         self.note_sender(entry.sender);
         self.block.push(entry);
-        match self.block.bytes().len() >= self.block_bytes {
-            true => self.end_block(),
-            false => Ok(()),
+        if self.block.bytes().len() >= self.block_bytes {
+            self.end_block()
+        } else {
+            Ok(())
         }
     }
 
@@ -183,9 +185,10 @@ impl RunWriter {
             put_number(&mut self.index, bound);
         }
         self.block.clear();
-        match self.summary.bytes - self.synced_bytes >= SYNC_EVERY_BYTES {
-            true => self.sync(),
-            false => Ok(()),
+        if self.summary.bytes - self.synced_bytes >= SYNC_EVERY_BYTES {
+            self.sync()
+        } else {
+            Ok(())
         }
     }
 

@@ -44,12 +44,14 @@ impl Series {
     pub fn collect_garbage(&self) -> Result<(), Error> {
         let mut guard = self.contents.lock();
         let contents = &mut *guard;
-        let (view, damaged) = (&mut contents.view, &mut contents.damaged);
+        let view = &mut contents.view;
+        let damaged = &mut contents.damaged;
         let dropped = Span {
             above: 0,
             upto: view.floor,
         };
-        let (mut garbage, mut directories) = (Vec::new(), Vec::new());
+        let mut garbage = Vec::new();
+        let mut directories = Vec::new();
         let files = &mut view.files;
         if files.may_have_damage()
             || files

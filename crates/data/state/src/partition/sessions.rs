@@ -40,24 +40,24 @@ mod topic_memberships;
 
 use std::collections::BTreeSet;
 
-pub use announced::QueuedMessage;
 use bytes::{BufMut, Bytes};
-pub(super) use effects::Effect;
-pub use filter_summary::{FilterShape, FilterSummary, HashedTopic};
-pub(super) use lifecycle::{AttachError, Ending, NewConnection};
-pub use losses::Loss;
 use magpie_codec::TopicName;
-pub use needs::{InflightSearch, LowestNeed, Need, NeedsByFilter, NeedsRevision, Tally};
-pub use recipients::{NewestMessage, Recipient, Recipients};
-pub(super) use subscriptions::SubscribeError;
-pub use subscriptions::is_subscribed;
-pub use timers::TICK_MS_MAX;
 
 use self::session::Session;
 use self::stored::{SessionSummary, StoredSession};
 use super::table as tables;
 use crate::wire::client_of_key;
 use crate::{ClientId, DecodeError, Epoch, NodeIncarnation, Version};
+pub use announced::QueuedMessage;
+pub(super) use effects::Effect;
+pub use filter_summary::{FilterShape, FilterSummary, HashedTopic};
+pub(super) use lifecycle::{AttachError, Ending, NewConnection};
+pub use losses::Loss;
+pub use needs::{InflightSearch, LowestNeed, Need, NeedsByFilter, NeedsRevision, Tally};
+pub use recipients::{NewestMessage, Recipient, Recipients};
+pub(super) use subscriptions::SubscribeError;
+pub use subscriptions::is_subscribed;
+pub use timers::TICK_MS_MAX;
 
 /// All sessions of a partition. Session numbers, and the indexes built on them, are local to this replica. No answer or row depends on
 /// them.

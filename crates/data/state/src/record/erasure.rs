@@ -140,9 +140,8 @@ impl Erasures {
     /// Adds the erasure that was committed at `at`.
     pub fn insert(&mut self, at: Position, erasure: &Erasure) {
         let [settled, recent] = &mut self.indexes;
-        let (recent, copy) = (Arc::make_mut(recent), |name: &str| {
-            Bytes::copy_from_slice(name.as_bytes())
-        });
+        let recent = Arc::make_mut(recent);
+        let copy = |name: &str| Bytes::copy_from_slice(name.as_bytes());
         match erasure {
             Erasure::Message(topic, position) if *position < at => {
                 recent.messages.insert((*position, copy(topic.as_str())));
@@ -164,7 +163,8 @@ impl Erasures {
         }
         let names = recent.topics.len() + recent.senders.len() + recent.sources.len();
         if recent.messages.len() + names >= RECENT_MAX {
-            let (settled, recent) = (Arc::make_mut(settled), std::mem::take(recent));
+            let settled = Arc::make_mut(settled);
+            let recent = std::mem::take(recent);
             settled.messages.extend(recent.messages);
             raise(&mut settled.topics, recent.topics);
             raise(&mut settled.senders, recent.senders);
@@ -241,7 +241,8 @@ impl Erasures {
     /// Whether the source of a copy is erased. These must be the erasures of its partition.
     #[must_use]
     pub fn hides_source(&self, source: Source<'_>) -> bool {
-        let (topic, sender) = (source.topic.as_bytes(), source.sender.as_bytes());
+        let topic = source.topic.as_bytes();
+        let sender = source.sender.as_bytes();
         self.hides_original(topic, sender, source.position)
     }
 

@@ -288,9 +288,10 @@ async fn publish_batch(
         batch.messages.into_iter().map(parse).collect(),
     )
     .await;
-    let status = match results.iter().all(Result::is_ok) {
-        true => StatusCode::OK,
-        false => StatusCode::MULTI_STATUS,
+    let status = if results.iter().all(Result::is_ok) {
+        StatusCode::OK
+    } else {
+        StatusCode::MULTI_STATUS
     };
     let results = results.into_iter().map(MessageResult::from).collect();
     Ok((status, BatchResults { results }))

@@ -86,7 +86,8 @@ impl MemoryUse {
 /// As in `412 MiB of 512 MiB (80 %): state 300 MiB, messages 60 MiB, other 52 MiB`.
 impl std::fmt::Display for MemoryUse {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (used, limit) = (self.used_bytes >> 20, self.limit_bytes >> 20);
+        let used = self.used_bytes >> 20;
+        let limit = self.limit_bytes >> 20;
         write!(f, "{used} MiB of {limit} MiB ({} %)", self.percent())?;
         let parts = self.parts().into_iter().filter(|it| it.1 >> 20 > 0);
         for (at, (part, bytes)) in parts.enumerate() {

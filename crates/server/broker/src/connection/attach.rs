@@ -283,7 +283,9 @@ impl Driver {
             self.session.report_restore();
         }
         self.persistent = Some(Box::new(persistent));
-        let (node, mailbox, inbox) = (&self.node, &*self.handle.mailbox, &mut self.inbox);
+        let node = &self.node;
+        let mailbox = &*self.handle.mailbox;
+        let inbox = &mut self.inbox;
         let partitions = node.cluster.partitions();
         inbox.make_persistent(mailbox, node.config.session.ahead_max(partitions));
         let restore = |stored| {
@@ -322,7 +324,8 @@ impl Driver {
 
     #[cold]
     fn new_publisher(&self) -> Option<Box<Publisher>> {
-        let (client, epoch) = (self.handle.client()?.clone(), self.handle.epoch()?);
+        let client = self.handle.client()?.clone();
+        let epoch = self.handle.epoch()?;
         let session = self.persistent.as_ref().map(|it| it.incarnation);
         let deliverer = self.node.clients.deliverer(CACHE);
         let mut publisher = Publisher::new(client, epoch, session, &self.handle, deliverer);

@@ -89,7 +89,8 @@ impl Driver {
                 self.authenticated(ticket, result, None, now);
             }
             None => {
-                let (access, handle) = (Arc::clone(&self.node.access), Arc::clone(&self.handle));
+                let access = Arc::clone(&self.node.access);
+                let handle = Arc::clone(&self.handle);
                 task::spawn(run_authenticators(access, handle, request, ticket));
             }
         }
@@ -113,7 +114,8 @@ impl Driver {
                 password: data.cloned(),
                 ..Request::clone(token)
             };
-            let (access, handle) = (Arc::clone(&self.node.access), Arc::clone(&self.handle));
+            let access = Arc::clone(&self.node.access);
+            let handle = Arc::clone(&self.handle);
             task::spawn(verify_token(access, handle, request, ticket));
             return;
         }
@@ -305,7 +307,8 @@ impl Driver {
         } else if permissions.may_reactivate(access) {
             self.session.handle_close(Eviction::Busy, now);
         } else {
-            let (is_accepted, is_half_done) = (self.is_accepted, self.subscribing.is_half_done());
+            let is_accepted = self.is_accepted;
+            let is_half_done = self.subscribing.is_half_done();
             let Some(mut memberships) = self.memberships() else {
                 return;
             };

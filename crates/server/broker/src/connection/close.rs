@@ -192,7 +192,8 @@ impl Driver {
     /// Closes the inbox, and returns the session's progress if the session is persistent.
     fn close_inbox(&mut self) -> Option<SessionProgress> {
         // The inbox is freed on return, outside the lock that the partition's other sessions wait for.
-        let (mut inbox, session) = (std::mem::take(&mut self.inbox), self.session.session());
+        let mut inbox = std::mem::take(&mut self.inbox);
+        let session = self.session.session();
         let passed = |partition| self.node.clients.subscribers.positions.passed(partition);
         let close = || inbox.close(&*self.handle.mailbox, session, passed);
         self.node.tracker.end(&self.handle, close)

@@ -78,7 +78,8 @@ impl Driver {
                 }
                 record_identifier(&mut delivery);
             }
-            let (token, qos) = (delivery.token, delivery.qos);
+            let token = delivery.token;
+            let qos = delivery.qos;
             let origin = Origin::from(token);
             if let Origin::Shared(id) = origin {
                 // A worker acknowledges after processing, so its pace says nothing about its link.

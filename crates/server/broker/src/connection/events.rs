@@ -209,7 +209,8 @@ impl Driver {
                 .node
                 .subscribe_context(&self.handle, self.persistent.as_deref());
             let session = self.session.session();
-            let (permissions, access) = (&mut self.permissions, &self.node.access);
+            let permissions = &mut self.permissions;
+            let access = &self.node.access;
             let authorize = |it: &Subscription| {
                 let Some(permissions) = permissions else {
                     return Some(Authorized::default());
@@ -247,7 +248,8 @@ impl Driver {
         let (Some(client), Some(session)) = (self.handle.client(), self.session.session()) else {
             return;
         };
-        let (inbox, mailbox) = (&mut self.inbox, &*self.handle.mailbox);
+        let inbox = &mut self.inbox;
+        let mailbox = &*self.handle.mailbox;
         match inbox.handle_read(
             mailbox,
             answer,

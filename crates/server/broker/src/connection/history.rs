@@ -213,7 +213,8 @@ impl HistoryRequests {
         message: &Message,
         now: Instant,
     ) -> Result<Admitted, Failure> {
-        let (topic, payload) = (message.topic.as_str(), &message.payload);
+        let topic = message.topic.as_str();
+        let payload = &message.payload;
         // A list is parsed only once it is admitted, because that visits all of the user's chats.
         let of_chat = chat_topic(topic).filter(|it| !it.is_empty());
         let of_chat = of_chat.map(|chat| client.parse_chat_request(chat, payload));
@@ -296,13 +297,15 @@ impl HistoryRequests {
             let topic = Some(denied.as_str());
             access.refused(What::History, "no rule allows it", client.handle, topic);
         }
-        let (node, permitted) = (Arc::clone(client.node), windows.clone());
+        let node = Arc::clone(client.node);
+        let permitted = windows.clone();
         let checked = queued.request.live().map_or(Ok(()), |(live, chat)| {
             self.watches.begin_live(client, live, chat)
         });
         let answer = Box::pin(async move {
             checked?;
-            let (envelope, bytes) = (&queued.reply.envelope, node.config.history.answer_bytes());
+            let envelope = &queued.reply.envelope;
+            let bytes = node.config.history.answer_bytes();
             match &queued.request {
                 Read::History(it) => {
                     let answering = it.answer(&node.history, permitted, envelope, bytes);

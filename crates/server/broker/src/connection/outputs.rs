@@ -302,7 +302,8 @@ impl Driver {
                 (own, inherited) => Holders::Known { own, inherited },
             },
         };
-        let (cluster, handle) = (&self.node.cluster, &self.handle);
+        let cluster = &self.node.cluster;
+        let handle = &self.handle;
         task::spawn(persistent.release(cluster, handle, ticket, packet_id, holders));
     }
 

@@ -157,8 +157,11 @@ mod tests {
     /// Sends queued messages over a link for `time`, with at most 256 messages in flight. Returns the most that were in flight.
     fn most_in_flight(bytes_per_s: u32, round_trip_ms: u64, time: Duration) -> usize {
         let start = Instant::now();
-        let (mut window, mut now, mut link_free_at) = (AckWindow::new(start), start, start);
-        let (mut acknowledged_at, mut most) = (VecDeque::new(), 0);
+        let mut window = AckWindow::new(start);
+        let mut now = start;
+        let mut link_free_at = start;
+        let mut acknowledged_at = VecDeque::new();
+        let mut most = 0;
         while now < start + time {
             while !window.is_full() && acknowledged_at.len() < 256 {
                 window.handle_sent(MESSAGE_BYTES, now);

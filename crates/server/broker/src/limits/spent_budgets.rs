@@ -143,7 +143,8 @@ mod tests {
 
     /// Connects every 10 ms for three seconds, and publishes until the limit of 5 a second intervenes. Returns the accepted messages.
     fn accepted(policy: RatePolicy, subjects: &[Subject]) -> u32 {
-        let (budgets, start) = (SpentBudgets::default(), Instant::now());
+        let budgets = SpentBudgets::default();
+        let start = Instant::now();
         let mut accepted = 0;
         for (step, subject) in (0..300).zip(subjects.iter().cycle()) {
             let now = start + Duration::from_millis(10 * step);
@@ -171,11 +172,13 @@ mod tests {
 
     #[test]
     fn another_device_of_the_user_inherits_only_a_short_pause() {
-        let (budgets, now) = (SpentBudgets::default(), Instant::now());
+        let budgets = SpentBudgets::default();
+        let now = Instant::now();
         let new =
             || PublishRate::new(0, ByteSize(1000), RatePolicy::Throttle, now).expect("a limit");
         for (client, pause) in [("a", Duration::from_secs(999)), ("b", INHERITED_MAX)] {
-            let (mut spent, mut rate) = (new(), new());
+            let mut spent = new();
+            let mut rate = new();
             spent.count(1, 1_000_000, now);
             budgets.keep(&subject(Some("ann"), "a"), *spent, now);
             budgets.resume(&subject(Some("ann"), client), &mut rate, now);

@@ -104,8 +104,11 @@ mod tests {
 
     /// Admits connections during rounds of these lengths, and returns how many began in each, per CPU.
     async fn admitted(idle_commit: Duration, rounds: &[Duration]) -> Vec<usize> {
-        let (admission, never) = (Admission::new(), Instant::now() + Duration::from_secs(3600));
-        let (count, counts, next) = (Cell::new(0), RefCell::new(Vec::new()), Cell::new(0));
+        let admission = Admission::new();
+        let never = Instant::now() + Duration::from_secs(3600);
+        let count = Cell::new(0);
+        let counts = RefCell::new(Vec::new());
+        let next = Cell::new(0);
         let round = || async {
             let time = rounds[next.replace(next.get() + 1) % rounds.len()];
             counts
@@ -128,7 +131,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_number_of_turns_follows_the_time_of_a_commit() {
-        let (quick, usual, stuck) = (QUICK_ROUND / 2, QUICK_ROUND * 2, ROUND_MAX * 1000);
+        let quick = QUICK_ROUND / 2;
+        let usual = QUICK_ROUND * 2;
+        let stuck = ROUND_MAX * 1000;
         let rounds = [&[quick; 20][..], &[usual, SLOW_ROUND * 2], &[stuck; 5]].concat();
         let start = tokio::time::Instant::now();
         let admitted = admitted(Duration::ZERO, &rounds).await;
@@ -146,7 +151,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_late_client_is_refused_only_if_it_would_have_to_wait() {
-        let (admission, now) = (Admission::new(), Instant::now());
+        let admission = Admission::new();
+        let now = Instant::now();
         for _ in 0..admission.turns_min {
             assert!(unconstrained(admission.turn(now)).await.is_some());
         }

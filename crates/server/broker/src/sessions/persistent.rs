@@ -135,7 +135,8 @@ impl PersistentSession {
     }
 
     fn commit_in_background(&self, cluster: &Cluster, record: Record) {
-        let (cluster, client) = (cluster.clone(), self.client.clone());
+        let cluster = cluster.clone();
+        let client = self.client.clone();
         task::spawn(async move {
             while let Err(
                 error @ (Error::NotProposed(_) | Error::Unavailable(_) | Error::Unknown(_)),
@@ -178,7 +179,9 @@ impl PersistentSession {
             };
             submissions.push((record, receives, Stored::Receipts));
         }
-        let (cluster, handle, client) = (cluster.clone(), Arc::clone(handle), self.client.clone());
+        let cluster = cluster.clone();
+        let handle = Arc::clone(handle);
+        let client = self.client.clone();
         Some(async move {
             for (record, tickets, answer) in submissions {
                 let handle = Arc::clone(&handle);
@@ -211,8 +214,10 @@ impl PersistentSession {
         packet_id: PacketId,
         holders: Holders,
     ) -> impl Future<Output = ()> + Send + use<> {
-        let (cluster, handle) = (cluster.clone(), Arc::clone(handle));
-        let (client, session) = (self.client.clone(), self.incarnation);
+        let cluster = cluster.clone();
+        let handle = Arc::clone(handle);
+        let client = self.client.clone();
+        let session = self.incarnation;
         async move {
             let release = |partition| {
                 cluster

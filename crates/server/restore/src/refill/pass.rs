@@ -72,7 +72,8 @@ impl<'a> Pass<'a> {
         name: &str,
         result: &mut Refilled,
     ) -> Result<Self, Error> {
-        let (awaited, path) = (refill.awaited, repository.path(name));
+        let awaited = refill.awaited;
+        let path = repository.path(name);
         let newest = Link::read(repository, name).map_err(|error| Error::Backup {
             path: path.clone(),
             error,
@@ -82,12 +83,14 @@ impl<'a> Pass<'a> {
         let Some(split) = split.filter(|_| {
             header.cluster == awaited.cluster && header.started_ms <= awaited.started_ms
         }) else {
-            let (path, cluster) = (path.display(), awaited.cluster);
+            let path = path.display();
+            let cluster = awaited.cluster;
             return Err(Error::Refill(format!(
                 "{path} is neither the backup from which this cluster was restored, nor an earlier one of cluster {cluster}. Name their directory or prefix"
             )));
         };
-        let (is_exact, mut links) = (header.started_ms == awaited.started_ms, vec![newest]);
+        let is_exact = header.started_ms == awaited.started_ms;
+        let mut links = vec![newest];
         while let Some(base) = links[links.len() - 1].base(repository) {
             match base {
                 Ok(base) if links.iter().any(|it| it.name == base.name) => break,
@@ -145,9 +148,12 @@ impl<'a> Pass<'a> {
         parallel: NonZeroUsize,
         result: &mut Refilled,
     ) -> Result<bool, Error> {
-        let files_of = |link: usize| match self.links[link].header.per_partition {
-            true => self.wanted(link).into_iter().map(|it| vec![it]).collect(),
-            false => Vec::from_iter(Some(self.wanted(link)).filter(|it| !it.is_empty())),
+        let files_of = |link: usize| {
+            if self.links[link].header.per_partition {
+                self.wanted(link).into_iter().map(|it| vec![it]).collect()
+            } else {
+                Vec::from_iter(Some(self.wanted(link)).filter(|it| !it.is_empty()))
+            }
         };
         let plan = Vec::from_iter((0..self.links.len()).map(files_of));
         let sizes = plan
@@ -160,7 +166,8 @@ impl<'a> Pass<'a> {
             .report(RefillEvent::Pass(sizes.sum()));
         let failures = Mutex::new(&mut result.failures);
         for (link, files) in plan.iter().enumerate() {
-            let (next, has_failed) = (AtomicUsize::new(0), AtomicBool::new(false));
+            let next = AtomicUsize::new(0);
+            let has_failed = AtomicBool::new(false);
             let work = || {
                 while let Some(parents) = files
                     .get(next.fetch_add(1, Relaxed))
@@ -192,7 +199,8 @@ impl<'a> Pass<'a> {
 
     /// Closes the ranges that the backup lacks too. Returns the partitions whose leaders then lack nothing.
     pub(super) fn complete(&self, result: &mut Refilled) -> Result<Vec<PartitionId>, Error> {
-        let (calls, mut complete) = (&self.refill.calls, Vec::new());
+        let calls = &self.refill.calls;
+        let mut complete = Vec::new();
         for &partition in self.waiting.keys() {
             let missing = calls.status(partition)?.missing;
             for range in self.absent(partition, &missing) {
@@ -238,7 +246,8 @@ impl<'a> Pass<'a> {
 
     /// The backup's partitions for which a link is worth reading.
     fn wanted(&self, number: usize) -> Vec<PartitionId> {
-        let (link, files) = (&self.links[number], self.files.lock());
+        let link = &self.links[number];
+        let files = self.files.lock();
         let is_wanted = |parent: &PartitionId| {
             let mut children = self
                 .split
@@ -270,11 +279,9 @@ impl<'a> Pass<'a> {
         partition: PartitionId,
         missing: &[HistoryFillRange],
     ) -> Vec<HistoryFillRange> {
-        let (parent, files, mut absent) = (
-            PartitionId(partition.0 % self.links[0].header.partitions),
-            self.files.lock(),
-            Vec::new(),
-        );
+        let parent = PartitionId(partition.0 % self.links[0].header.partitions);
+        let files = self.files.lock();
+        let mut absent = Vec::new();
         for (number, link) in self.links.iter().enumerate().filter(|_| self.is_exact) {
             let Some(read) = files.get(&(number, parent)).filter(|it| !it.has_failed) else {
                 continue;
@@ -316,14 +323,15 @@ impl<'a> Pass<'a> {
             header,
             indexes,
         } = &self.links[number];
-        let (file, reader) = match header.per_partition {
-            true => open_part(
+        let (file, reader) = if header.per_partition {
+            open_part(
                 self.repository,
                 (name, header),
                 parents[0],
                 indexes[usize::from(parents[0].0)],
-            ),
-            false => (name.clone(), open_file(self.repository, name)),
+            )
+        } else {
+            (name.clone(), open_file(self.repository, name))
         };
         let mut contents = BTreeMap::from_iter(parents.iter().map(|it| (*it, Contents::default())));
         let result = reader.map_err(Failure::File).and_then(|mut reader| {

@@ -41,8 +41,10 @@ impl Takeover {
         ),
         Error,
     > {
-        let (client, parts) = (&attach.client, &self.inner);
-        let (mut index, mut conflicts) = (0, 0);
+        let client = &attach.client;
+        let parts = &self.inner;
+        let mut index = 0;
+        let mut conflicts = 0;
         loop {
             let (known, mut discarded) = self.wait_for_closing(&attach, began, index).await?;
             if let Some(session) = discarded.take_if(|it| it.attached.is_some()) {

@@ -255,9 +255,10 @@ impl HistoryExtent {
     /// The first millisecond in which the floor has taken no message of `rule`.
     #[must_use]
     pub const fn kept_from_ms(&self, rule: &HistoryRule) -> u64 {
-        match self.floor.time_ms > rule.created_ms {
-            true => self.floor.time_ms.saturating_add(1),
-            false => rule.created_ms,
+        if self.floor.time_ms > rule.created_ms {
+            self.floor.time_ms.saturating_add(1)
+        } else {
+            rule.created_ms
         }
     }
 

@@ -187,7 +187,8 @@ impl PartitionState {
         if !skipped.is_empty() {
             self.skipped.records(index, skipped, &mut self.changed);
         }
-        let (stream, seq) = (append.stream, append.seq);
+        let stream = append.stream;
+        let seq = append.seq;
         let reported_index = self.reports_positions().then_some(index);
         self.streams
             .taken(stream, seq, &outcome, reported_index, &mut self.changed);

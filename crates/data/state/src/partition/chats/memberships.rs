@@ -188,7 +188,8 @@ impl MembershipHandler<'_> {
                 revision,
                 subscriptions,
             } => {
-                let (sessions, changed) = (&mut *self.sessions, &mut *self.changed);
+                let sessions = &mut *self.sessions;
+                let changed = &mut *self.changed;
                 let started =
                     sessions.memberships_started(&client, epoch, revision, &subscriptions, changed);
                 outcome.refused.extend(started.is_err().then_some(ordinal));
@@ -247,7 +248,8 @@ impl MembershipHandler<'_> {
         if is_overtaken || is_busy {
             return Err(Rejection::Retry);
         }
-        let (user, filter) = (change.user.as_str(), change.filter.as_str());
+        let user = change.user.as_str();
+        let filter = change.filter.as_str();
         let result = match change.options {
             Some(options) => {
                 self.set_membership(revision, user, filter, (options, data), &start, limits)
@@ -415,11 +417,10 @@ impl TopicMemberships {
         let Some(user) = self.users.get(user) else {
             return Vec::new();
         };
-        let (name, found) = (
-            user.text(),
-            user.entries_from(after)
-                .filter(|it| it.filter != after.as_bytes()),
-        );
+        let name = user.text();
+        let found = user
+            .entries_from(after)
+            .filter(|it| it.filter != after.as_bytes());
         found
             .take(limit)
             .map(|it| it.membership(name.clone()))

@@ -492,7 +492,8 @@ pub(crate) fn read_terms(
 ) -> Result<(MembershipOptions, MembershipStart, Marker, MembershipTexts), DecodeError> {
     let known = HAS_MARKER | HAS_CHANGE | HAS_RECEIPT | HAS_CLEARED | HAS_DATA | HAS_PRIVATE;
     let (options, flags) = MembershipOptions::decode(buf, known)?;
-    let (start, mut marker) = (read(buf, "membership start")?, Marker::default());
+    let start = read(buf, "membership start")?;
+    let mut marker = Marker::default();
     if flags & HAS_MARKER != 0 {
         (marker.read, marker.muted_until_ms) = (read_position(buf)?, read_u64(buf, "mute")?);
     }

@@ -217,12 +217,12 @@ impl MessageHandler<'_> {
                 PacketIdCheck::Ended => return outcome.refused.push(ordinal),
             }
         }
-        let stored_key = match self.version >= Version::KEYS_IGNORE_EXPIRY
-            && publish.original.is_none()
-        {
-            true => (publish.key).map(|key| key.without_expiry(publish.retain, &publish.message)),
-            false => publish.key,
-        };
+        let stored_key =
+            if self.version >= Version::KEYS_IGNORE_EXPIRY && publish.original.is_none() {
+                (publish.key).map(|key| key.without_expiry(publish.retain, &publish.message))
+            } else {
+                publish.key
+            };
         let user = publish.user().map_or("", |it| it.as_str()).as_bytes();
         if let (Some(sent), Some(stored)) = (&publish.key, &stored_key) {
             match self.keys.find(sent, stored) {

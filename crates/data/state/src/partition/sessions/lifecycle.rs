@@ -296,9 +296,10 @@ impl Sessions {
 
     /// The most connections that one command detaches. All replicas must use the same value.
     fn ended_at_once_max(&self) -> usize {
-        match self.version >= Version::SMALL_DETACH_BATCHES {
-            true => 512,
-            false => 4096,
+        if self.version >= Version::SMALL_DETACH_BATCHES {
+            512
+        } else {
+            4096
         }
     }
 

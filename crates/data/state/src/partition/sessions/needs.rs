@@ -147,7 +147,8 @@ impl<T: Tally> NeedsByFilter<T> {
     /// Forgets the tallies, unless they still hold for the messages up to `upto`. A search that
     /// reuses those of an earlier one begins with this.
     pub fn refresh(&mut self, sessions: &Sessions, upto: Position) {
-        let (then, now) = (&self.revision, NeedsRevision::of(sessions, self.partition));
+        let then = &self.revision;
+        let now = NeedsRevision::of(sessions, self.partition);
         let is_unchanged = then.origin == now.origin
             && then.changes == now.changes
             && then.floors_upto(upto).eq(now.floors_upto(upto));

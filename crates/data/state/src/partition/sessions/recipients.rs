@@ -65,9 +65,10 @@ impl Recipients<'_> {
             let Some(subscription) = session.subscription(filter) else {
                 return;
             };
-            let position = match subscription.options.no_local && client == &*newest.publisher.0 {
-                true => newest.by_others,
-                false => newest.position,
+            let position = if subscription.options.no_local && client == &*newest.publisher.0 {
+                newest.by_others
+            } else {
+                newest.position
             };
             if is_unacknowledged(cohorts, session, subscription, partition, position)
                 || is_addressed(session, subscription, partition, position)

@@ -103,16 +103,16 @@ mod tests {
 
     #[test]
     fn it_agrees_with_a_set_while_it_grows_and_shrinks() {
-        let (mut sorted, mut model) = (Sorted::default(), BTreeSet::new());
+        let mut sorted = Sorted::default();
+        let mut model = BTreeSet::new();
         // Each number is inserted at its first turn, and removed at its second.
         let turns = |step: u32| (0..2003).map(move |it| it * step % 2003);
         for item in turns(701).chain(turns(1)) {
-            match model.remove(&item) {
-                true => sorted.remove(|it| it < item),
-                false => {
-                    model.insert(item);
-                    sorted.insert(item, |it| it < item);
-                }
+            if model.remove(&item) {
+                sorted.remove(|it| it < item)
+            } else {
+                model.insert(item);
+                sorted.insert(item, |it| it < item);
             }
             let from = item * 31 % 2003;
             assert!(

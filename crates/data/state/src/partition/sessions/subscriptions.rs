@@ -102,9 +102,10 @@ impl Sessions {
             return;
         }
         changed.insert(key(&session.client));
-        let mut room = match self.version >= Version::EARLIER_SUBSCRIPTIONS {
-            true => session.room_for_earlier(headroom),
-            false => 0,
+        let mut room = if self.version >= Version::EARLIER_SUBSCRIPTIONS {
+            session.room_for_earlier(headroom)
+        } else {
+            0
         };
         let mut all = std::mem::take(&mut session.subscriptions).into_vec();
         for stored in subscriptions {

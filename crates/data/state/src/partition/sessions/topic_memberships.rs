@@ -69,7 +69,8 @@ impl Sessions {
         membership: &TopicMembership,
         changed: &mut Changed,
     ) {
-        let (filter, qos) = (&membership.filter, membership.options.qos);
+        let filter = &membership.filter;
+        let qos = membership.options.qos;
         for number in self.owners.persistent_sessions(&membership.user) {
             let known = self.table.at(number).subscription(filter.as_str());
             if known.is_none_or(|it| !it.basis.is_membership()) {
@@ -158,7 +159,8 @@ impl Sessions {
             // The connection may have read a join that is still in the outbox.
             let session = self.table.at(number);
             let missing = started.iter().filter_map(|it| {
-                let (known, qos) = (session.subscription(it.filter.as_str()), it.options.qos);
+                let known = session.subscription(it.filter.as_str());
+                let qos = it.options.qos;
                 let is_stored = known.is_some_and(|known| known.is_active_membership(qos));
                 (!is_stored).then(|| member_subscription(known, &it.filter, qos, it.since.clone()))
             });
@@ -226,9 +228,10 @@ fn member_subscription(
         filter: filter.clone(),
         options: SubscriptionOptions {
             qos,
-            retain_handling: match known.is_some() && keeps_queue {
-                true => options.retain_handling,
-                false => RetainHandling::DoNotSend,
+            retain_handling: if known.is_some() && keeps_queue {
+                options.retain_handling
+            } else {
+                RetainHandling::DoNotSend
             },
             ..options
         },

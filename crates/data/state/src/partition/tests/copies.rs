@@ -22,7 +22,8 @@ fn chat() -> TopicName {
 /// The event about Ann's message, which may also report another one.
 fn event(reports_another: bool) -> Arc<Message> {
     let id = MessageId::new(HERE.0, SOURCE.0, ClusterMark::new(1));
-    let (sender, preview) = (ANN, reports_another.then_some(10..WITH_PREVIEW.len() - 1));
+    let sender = ANN;
+    let preview = reports_another.then_some(10..WITH_PREVIEW.len() - 1);
     let properties = MessageProperties {
         user_properties: preview_properties(&chat(), [(id, Some(&sender))], preview),
         ..MessageProperties::default()

@@ -57,7 +57,8 @@ fn a_step_and_its_dead_letter_take_effect_once() {
         topic: topic("a/b"),
         position: Position::at(3, 1),
     });
-    let (start, inside) = (SinkCursor::after(2), SinkCursor { done: 2, window });
+    let start = SinkCursor::after(2);
+    let inside = SinkCursor { done: 2, window };
     let letter = message("dead", "x", Epoch::default()).message;
     replica.apply(&step(&start, &inside, Some(Arc::clone(&letter))));
     replica.apply(&step(&start, &inside, Some(Arc::clone(&letter))));

@@ -54,11 +54,13 @@ impl Old {
 
     /// Publishes in `HERE`, and makes the message a row, as a backup does.
     fn store(&mut self, publish: Publish) -> Position {
-        let (record, mut bytes) = (Record::Publish(publish), BytesMut::new());
+        let record = Record::Publish(publish);
+        let mut bytes = BytesMut::new();
         record.encode(&mut bytes);
         let replica = &mut self.replicas[0];
         replica.send(B1, &[record]);
-        let (upto, position) = (replica.index, Position::at(replica.index, 0));
+        let upto = replica.index;
+        let position = Position::at(replica.index, 0);
         let keep = vec![position];
         replica.apply(&PartitionCommand::Trim { upto, keep });
         self.split.place_message(HERE, position, &bytes);
@@ -119,7 +121,9 @@ fn only_multiples_within_the_limit_are_possible() {
 fn a_session_moves_with_its_start_positions_and_cursors() {
     let mut old = Old::new();
     let done = old.store_in_each_child();
-    let (phone, exact, floor) = (name(3), name(4), Position(20));
+    let phone = name(3);
+    let exact = name(4);
+    let floor = Position(20);
     let replica = &mut old.replicas[1];
     let epoch = replica.connect(A1, phone, true, 60, None).epoch;
     let changed_at = [(HERE, Position::end_of(99))];
@@ -184,7 +188,8 @@ fn a_session_moves_with_its_start_positions_and_cursors() {
 #[test]
 fn a_replay_continues_in_every_child() {
     let mut old = Old::new();
-    let (phone, replica) = (name(2), &mut old.replicas[0]);
+    let phone = name(2);
+    let replica = &mut old.replicas[0];
     let epoch = replica.connect(A1, phone, true, 60, None).epoch;
     let cursor = |(partition, above)| ReplayCursor {
         partition,
@@ -343,7 +348,8 @@ fn pending_loss_flags_name_the_new_partitions() {
         last: Position(2),
         messages: 2,
     }];
-    let (partition, upto) = (id(4), Position(2));
+    let partition = id(4);
+    let upto = Position(2);
     old.replicas[0].apply(&PartitionCommand::FlagLoss {
         topics: topics.clone(),
     });
@@ -390,7 +396,8 @@ fn a_share_group_gets_each_assigned_message_back_in_one_partition() {
     let replica = &mut old.replicas[0];
     let ids = |group: &ShareGroup| (group.id(), group.members().next().unwrap().id());
     let groups: Vec<_> = replica.state.share_groups().iter().map(ids).collect();
-    let (upto, qos) = (positions[2], QoS::AtLeastOnce);
+    let upto = positions[2];
+    let qos = QoS::AtLeastOnce;
     let (group, member) = groups[0];
     let assignments = positions
         .map(|position| Assignment {
@@ -444,7 +451,8 @@ fn a_share_group_gets_each_assigned_message_back_in_one_partition() {
 #[test]
 fn a_membership_moves_with_its_user_and_its_change_stays_ahead_of_later_ones() {
     let mut old = Old::new();
-    let (user, phone) = (name(4), name(1));
+    let user = name(4);
+    let phone = name(1);
     old.replicas[1].try_connect_as(A1, phone, true, 60, None, Some(user));
     let change = TopicMembershipRecord::Change {
         change: MembershipChange {

@@ -138,18 +138,20 @@ impl MembershipHandler<'_> {
         {
             return;
         }
-        let (user, at) = (UserDigest::of(owner), Position::end_of(index));
-        let record = match expected {
-            true => DirectoryRecord::AddSessions {
+        let user = UserDigest::of(owner);
+        let at = Position::end_of(index);
+        let record = if expected {
+            DirectoryRecord::AddSessions {
                 user,
                 partition,
                 at,
-            },
-            false => DirectoryRecord::RemoveSessions {
+            }
+        } else {
+            DirectoryRecord::RemoveSessions {
                 user,
                 partition,
                 at,
-            },
+            }
         };
         let target = partition_of(owner, partitions);
         self.outbox.put_record(target, &record.into(), self.changed);
