@@ -7,13 +7,11 @@ use std::fmt::Write as _;
 
 /// Escapes a value that must stay on one line: control characters (C0, DEL and C1), line and paragraph separators, bidirectional controls,
 /// and zero-width spaces. A backslash is not escaped, so escaping twice changes nothing.
-#[must_use]
 pub fn escape(text: &str) -> Cow<'_, str> {
     escape_where(text, is_unsafe)
 }
 
 /// Like [`escape`], but keeps line feeds and tabs: for text that is already laid out.
-#[must_use]
 pub fn escape_lines(text: &str) -> Cow<'_, str> {
     escape_where(text, |it| is_unsafe(it) && it != '\n' && it != '\t')
 }

@@ -64,7 +64,6 @@ pub enum Error {
 
 impl Audit {
     /// An audit log whose events go to tracing only.
-    #[must_use]
     pub fn without_file(node: &str) -> Self {
         Self::new(node, None, Arc::default())
     }

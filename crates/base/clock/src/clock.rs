@@ -67,7 +67,6 @@ pub struct Readings {
 impl Clock {
     /// A clock for a node. It measures the machine's sleep with `since_boot`, so that a sleep is
     /// no jump. It is the system clock until it is [set](Self::set).
-    #[must_use]
     pub fn counting_sleep(since_boot: SinceBoot) -> Self {
         Self::new(Some(since_boot))
     }
@@ -86,57 +85,48 @@ impl Clock {
     }
 
     /// The first reading in Unix milliseconds.
-    #[must_use]
     pub fn now_ms(&self) -> u64 {
         self.read_ms(&self.0.first).unwrap_or(0)
     }
 
     /// The first reading.
-    #[must_use]
     pub fn now(&self) -> SystemTime {
         self.at(Instant::now())
     }
 
     /// The time of an instant by the first reading, in Unix milliseconds.
-    #[must_use]
     pub fn ms_at(&self, instant: Instant) -> u64 {
         self.first_us_at(instant) / 1000
     }
 
     /// The time of an instant by the first reading.
-    #[must_use]
     pub fn at(&self, instant: Instant) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_micros(self.first_us_at(instant))
     }
 
     /// The later of the two readings, in Unix milliseconds. Whatever is dated by it is never too
     /// old, whichever reading proves right.
-    #[must_use]
     pub fn later_ms(&self) -> u64 {
         self.later().ms()
     }
 
     /// The reading by which expired messages are hidden.
-    #[must_use]
     pub fn later(&self) -> Later {
         Later(self.read_ms(&self.0.later).unwrap_or(0))
     }
 
     /// The reading by which expired data is destroyed.
-    #[must_use]
     pub fn earlier(&self) -> Earlier {
         Earlier(self.read_ms(&self.0.earlier).unwrap_or(0))
     }
 
     /// As [`earlier`](Self::earlier), but `None` while a jump backwards is held, and until the node
     /// has an agreed time.
-    #[must_use]
     pub fn earlier_unless_set_back(&self) -> Option<Earlier> {
         self.read_ms(&self.0.unless_set_back).map(Earlier)
     }
 
     /// The time by which scheduled messages are due.
-    #[must_use]
     pub fn due_time(&self) -> DueTime {
         // This comes first, so that the hold is never older than the jump of this reading.
         let later = self.later();
@@ -149,7 +139,6 @@ impl Clock {
     }
 
     /// Whether the node has had an agreed time since its start.
-    #[must_use]
     pub fn is_agreed(&self) -> bool {
         self.0.earlier.load(Ordering::Relaxed) != UNKNOWN
     }
@@ -177,7 +166,6 @@ impl Clock {
     }
 
     /// The monotonic clock to which all offsets refer. It continues while the machine sleeps.
-    #[must_use]
     pub fn monotonic_us(&self) -> i64 {
         let (awake_us, slept_us) = self.awake_and_slept_us();
         awake_us + slept_us
@@ -185,7 +173,6 @@ impl Clock {
 
     /// The offset of the system clock. It is an interval because the thread may be interrupted
     /// between its readings of the two clocks.
-    #[must_use]
     pub fn system_offset(&self) -> Interval {
         let before_us = self.monotonic_us();
         let system_us = system_us();

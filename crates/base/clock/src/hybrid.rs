@@ -22,7 +22,6 @@ pub struct HybridClock {
 
 impl HybridClock {
     /// Follows the first reading of `clock`.
-    #[must_use]
     pub fn new(clock: Clock) -> Self {
         Self {
             clock,
@@ -31,7 +30,6 @@ impl HybridClock {
     }
 
     /// Issues a new stamp.
-    #[must_use]
     pub fn stamp(&self) -> u64 {
         let now_us = self.now_us();
         let next = |latest: u64| {
@@ -49,7 +47,6 @@ impl HybridClock {
     }
 
     /// The latest stamp that this node has issued or observed; 0 before the first.
-    #[must_use]
     pub fn latest(&self) -> u64 {
         self.latest.load(Ordering::Relaxed)
     }

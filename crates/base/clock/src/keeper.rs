@@ -76,13 +76,11 @@ pub struct Standing {
 
 impl Standing {
     /// Whether the system clock differs from cluster time by more than a second.
-    #[must_use]
     pub const fn is_clock_wrong(self) -> bool {
         self.system_ahead_ms.unsigned_abs() > WRONG_MS
     }
 
     /// Whether the second reading has yet to follow a jump.
-    #[must_use]
     pub const fn is_held(self) -> bool {
         self.held_jump_ms != 0
     }
@@ -90,7 +88,6 @@ impl Standing {
 
 impl Keeper {
     /// Begins without an agreed time. `this` is the node's own id among the voters.
-    #[must_use]
     pub fn new(this: u64, saved: Option<Saved>, system: Interval, now_us: i64) -> Self {
         Self {
             this,
@@ -225,7 +222,6 @@ impl Keeper {
     }
 
     /// The readings after the last review.
-    #[must_use]
     pub fn readings(&self) -> Readings {
         if let Some(time) = self.time {
             return Readings {
@@ -256,7 +252,6 @@ impl Keeper {
     }
 
     /// This node's reply to a ping, given its system clock's offset at the monotonic time `now_us`.
-    #[must_use]
     pub fn report(&self, system: Interval, now_us: i64) -> Report {
         let (second, held_us) = match (self.time, self.saved) {
             (Some(time), _) => (Some(time.second), time.held_for_us(now_us)),
@@ -275,7 +270,6 @@ impl Keeper {
     }
 
     /// The reading to keep for the next start; `None` without an agreed time.
-    #[must_use]
     pub fn to_save(&self, now_us: i64) -> Option<Saved> {
         self.time.map(|time| Saved {
             second_ms: to_ms(now_us + time.second),
@@ -284,7 +278,6 @@ impl Keeper {
     }
 
     /// The state after the last review.
-    #[must_use]
     pub fn standing(&self) -> Standing {
         let time = self
             .time

@@ -21,19 +21,16 @@ pub struct DueTime {
 
 impl Later {
     /// A fixed time in Unix milliseconds, for tests.
-    #[must_use]
     pub const fn fixed(ms: u64) -> Self {
         Self(ms)
     }
 
     /// In Unix milliseconds.
-    #[must_use]
     pub const fn ms(self) -> u64 {
         self.0
     }
 
     /// Whether a message with this end of its Message Expiry Interval has expired [MQTT-3.3.2-5].
-    #[must_use]
     pub fn has_passed(self, expires_ms: Option<u64>) -> bool {
         expires_ms.is_some_and(|at| at <= self.0)
     }
@@ -41,14 +38,12 @@ impl Later {
 
 impl Earlier {
     /// In Unix milliseconds.
-    #[must_use]
     pub const fn ms(self) -> u64 {
         self.0
     }
 
     /// Takes the place of the later reading in the search of a delete or an erasure, which must
     /// also find the messages that a correction of the clocks would bring back.
-    #[must_use]
     pub const fn for_erasure(self) -> Later {
         Later(self.0)
     }
@@ -56,13 +51,11 @@ impl Earlier {
 
 impl DueTime {
     /// Every message is due whose due time is at most this, in Unix milliseconds.
-    #[must_use]
     pub const fn all_upto_ms(self) -> u64 {
         self.earlier.0
     }
 
     /// No message is due whose due time is after this.
-    #[must_use]
     pub fn some_upto_ms(self) -> u64 {
         self.hold.map_or(self.earlier.0, |(later, _)| later.0)
     }
@@ -71,7 +64,6 @@ impl DueTime {
     ///
     /// The later reading counts once the hold has lasted for the message's whole delay. That delay
     /// has then passed, whether the message was scheduled before the jump or after it.
-    #[must_use]
     pub fn is_due(self, scheduled_ms: u64, due_ms: u64) -> bool {
         let delay_ms = due_ms.saturating_sub(scheduled_ms);
         let is_due_in = |(later, held_ms): (Later, u64)| due_ms <= later.0 && delay_ms <= held_ms;

@@ -42,7 +42,6 @@ pub struct Sample {
 impl Sample {
     /// Takes a report that has arrived at the monotonic time `now_us`. The node has read its clocks
     /// at some moment of the round trip.
-    #[must_use]
     pub fn new(report: Report, round_trip: Duration, now_us: i64) -> Self {
         let asked_us = now_us - micros(round_trip);
         let offset = |ms| Interval {

@@ -1,7 +1,6 @@
 //! Finds invisible and look-alike characters, which get into settings and names that are copied from web pages and word processors.
 
 /// Describes the first such character in text for machines, such as an address or a token.
-#[must_use]
 pub fn find(text: &str) -> Option<String> {
     text.chars().find_map(|character| {
         let advice = match character {
@@ -15,7 +14,6 @@ pub fn find(text: &str) -> Option<String> {
 }
 
 /// Describes the first invisible character in a name. Typographic quotation marks are legitimate there, and some scripts need joiners.
-#[must_use]
 pub fn find_invisible(text: &str) -> Option<String> {
     text.chars()
         .find_map(|character| Some(describe(character, invisible(character)?)))

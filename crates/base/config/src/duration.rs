@@ -14,7 +14,6 @@ const UNITS: [(&str, u128); 6] = [
 ];
 
 /// A duration as a setting or a flag accepts it, such as `90d` or `1h 30m`.
-#[must_use]
 pub fn format_duration(duration: Duration) -> String {
     let mut left = duration.as_nanos();
     let mut parts = Vec::new();

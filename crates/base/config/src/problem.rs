@@ -13,7 +13,6 @@ pub struct Problem {
 
 impl Problem {
     /// A problem with the setting `key`.
-    #[must_use]
     pub fn new(key: impl Into<String>, what: impl Into<String>) -> Self {
         Self {
             key: key.into(),

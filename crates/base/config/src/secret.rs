@@ -29,7 +29,6 @@ pub fn read_second_secret(path: &Path) -> Result<Option<String>, String> {
 }
 
 /// A warning if `secret` is short enough to be guessed. It does not quote the secret.
-#[must_use]
 pub fn short_secret(secret: &str) -> Option<String> {
     (secret.chars().count() < SECRET_CHARACTERS_MIN).then(|| {
         format!(
@@ -42,7 +41,6 @@ pub fn short_secret(secret: &str) -> Option<String> {
 /// a space", and does not quote it.
 ///
 /// Such a character is rarely intended. It is not stripped, because that would change secrets that are in use.
-#[must_use]
 pub fn padded_secret(secret: &str) -> Option<String> {
     let name = |character: char| match character {
         ' ' => Some("a space".to_owned()),
@@ -66,7 +64,6 @@ pub fn padded_secret(secret: &str) -> Option<String> {
 }
 
 /// Strips the blank lines at the end of a secret. Spaces at the end of its last line stay.
-#[must_use]
 pub fn trim_blank_lines(secret: &str) -> &str {
     let visible = secret.trim_ascii_end().len();
     let line_end = secret[visible..].find(['\r', '\n']);

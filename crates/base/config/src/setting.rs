@@ -65,7 +65,6 @@ pub enum Risk {
 
 impl Setting {
     /// A setting without optional properties, from its type and its comment as they are written.
-    #[must_use]
     pub fn new(
         section: &'static str,
         name: &'static str,
@@ -90,13 +89,11 @@ impl Setting {
     }
 
     /// The full name, `section.name`.
-    #[must_use]
     pub fn path(&self) -> String {
         path(self.section, self.name)
     }
 
     /// Whether the control group holds its value.
-    #[must_use]
     pub fn is_cluster_wide(&self) -> bool {
         self.scope == Scope::ClusterWide
     }

@@ -16,7 +16,6 @@ pub enum Sharing {
 
 impl Sharing {
     /// Whether a node shares, given whether it requires TLS between nodes.
-    #[must_use]
     pub const fn applies(self, requires_tls: bool) -> bool {
         match self {
             Self::Tls => requires_tls,

@@ -52,7 +52,6 @@ pub fn text(bytes: Vec<u8>) -> Result<String, String> {
 
 /// Converts content with a byte order mark to plain UTF-8, and returns anything else unchanged. This suits PEM files, whose comments may contain any
 /// bytes.
-#[must_use]
 pub fn unmarked(bytes: Vec<u8>) -> Vec<u8> {
     match bytes.as_slice() {
         [0xEF, 0xBB, 0xBF, rest @ ..] => rest.to_vec(),
@@ -66,7 +65,6 @@ pub fn unmarked(bytes: Vec<u8>) -> Vec<u8> {
 
 /// Strips a leading byte order mark and trailing line ends from a secret. Editors and `echo` add them to a file, and a variable has them if it was
 /// filled from such a file.
-#[must_use]
 pub fn trim_secret(text: &str) -> &str {
     text.trim_start_matches('\u{feff}')
         .trim_end_matches(['\r', '\n'])

@@ -21,7 +21,6 @@ pub struct Connector {
 
 impl Names {
     /// Connects to where these names lead, in `within` after a name was looked up; each address has its share of that.
-    #[must_use]
     pub fn connector(&self, within: Duration) -> Connector {
         let mut tcp = HttpConnector::new_with_resolver(self.clone());
         tcp.set_connect_timeout(Some(within));

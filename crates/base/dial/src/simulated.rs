@@ -55,7 +55,6 @@ pub struct Stream {
 
 impl Stream {
     /// The simulation carries the bytes between the other end of `pipe` and `peer`.
-    #[must_use]
     pub fn new(pipe: DuplexStream, peer: SocketAddr, received: watch::Receiver<Received>) -> Self {
         let pipe = BufReader::new(pipe);
         Self {

@@ -37,7 +37,6 @@ macro_rules! either {
 
 impl TcpStream {
     /// The socket of the operating system; `None` in a simulation.
-    #[must_use]
     pub const fn real(&self) -> Option<&tokio::net::TcpStream> {
         match self {
             Self::Real(it) => Some(it),
@@ -56,7 +55,6 @@ impl TcpStream {
 
     /// Whether the kernel has bytes for it. A read finds them only after the runtime has reported
     /// the socket as readable, which may be later.
-    #[must_use]
     pub fn has_unread_bytes(&self) -> bool {
         match self {
             Self::Real(it) => {
@@ -69,7 +67,6 @@ impl TcpStream {
     }
 
     /// The number of bytes that the kernel has received, and that were not read yet. 0 in a simulation.
-    #[must_use]
     pub fn unread_bytes(&self) -> usize {
         let unread = self
             .real()
@@ -86,7 +83,6 @@ impl TcpStream {
     }
 
     /// See [`magpie_platform::net::silence_if_closed`].
-    #[must_use]
     pub fn silence_if_closed(&self) -> Option<Duration> {
         match self {
             Self::Real(it) => magpie_platform::net::silence_if_closed(it),

@@ -41,7 +41,6 @@ enum Action {
 }
 
 /// Whether any point is armed. The first call begins to watch the file.
-#[must_use]
 pub fn is_armed() -> bool {
     FILE.get_or_init(|| {
         let file = PathBuf::from(env::var_os(FILE_VARIABLE)?);

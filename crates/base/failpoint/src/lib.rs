@@ -100,7 +100,6 @@ pub fn exempt<T>(from: Exempt, work: impl FnOnce() -> T) -> T {
 }
 
 /// Whether a test has what is computed at this point be wrong. Never in a release.
-#[must_use]
 pub fn lies(name: &str) -> bool {
     #[cfg(debug_assertions)]
     return armed::lies(name);
@@ -113,7 +112,6 @@ pub fn lies(name: &str) -> bool {
 
 /// The system clock. No other code reads it, so a test that sets this one wrong reaches every use.
 /// A node uses cluster time instead, from `magpie_clock`.
-#[must_use]
 pub fn wall_clock() -> SystemTime {
     #[cfg(debug_assertions)]
     return SystemTime::now() + armed::clock_ahead();
@@ -122,7 +120,6 @@ pub fn wall_clock() -> SystemTime {
 }
 
 /// The [wall clock](wall_clock) in milliseconds since 1970; 0 if it is set to an earlier time.
-#[must_use]
 pub fn wall_ms() -> u64 {
     let since = wall_clock().duration_since(SystemTime::UNIX_EPOCH);
     u64::try_from(since.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)

@@ -11,7 +11,6 @@ use crate::disk::current_path;
 const HIDDEN_PREFIXES: [&str; 2] = [".nfs", ".fuse_hidden"];
 
 /// Whether a regular file was deleted, so that its content is lost when it is closed.
-#[must_use]
 pub fn is_deleted(file: &File) -> bool {
     match file.metadata() {
         Ok(metadata) => metadata.is_file() && (metadata.nlink() == 0 || is_hidden(file)),

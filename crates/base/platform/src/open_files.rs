@@ -8,7 +8,6 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use crate::process::open_files_cap;
 
 /// The limit that is in effect, if there is one.
-#[must_use]
 pub fn limit() -> Option<u64> {
     capped(getrlimit(Resource::Nofile).current, open_files_cap())
 }

@@ -22,7 +22,6 @@ pub enum Backoff {
 
 impl Backoff {
     /// The constant pause, which is also the first of the growing ones.
-    #[must_use]
     pub const fn first(self) -> Duration {
         Duration::from_millis(match self {
             Self::Prompt => 30,
@@ -38,7 +37,6 @@ impl Backoff {
     }
 
     /// The growing pause after `retries` failed retries: it doubles with each, up to `max`.
-    #[must_use]
     pub fn after(self, retries: u32, max: Duration) -> Duration {
         let factor = 2u32.saturating_pow(retries);
         self.first().saturating_mul(factor).min(max)

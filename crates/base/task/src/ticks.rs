@@ -16,7 +16,6 @@ pub fn tick_after(earliest: Instant, period: Duration) -> Sleep {
 }
 
 /// Ticks at every multiple of `period`, from the first [`tick`] on. Missed ticks are skipped.
-#[must_use]
 pub fn ticks(period: Duration) -> Interval {
     let mut ticks = tokio::time::interval_at(tick(period).deadline(), period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);

@@ -7,7 +7,6 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use crate::pem::clean_pem;
 
 /// Whether the PEM file `before` had an intermediate CA, and `now` has only one certificate, which is not self-signed.
-#[must_use]
 pub fn has_lost_intermediates(before: &[u8], now: &[u8]) -> bool {
     are_issued(before)
         .iter()

@@ -6,7 +6,6 @@ use rustls::{AlertDescription as Alert, CertificateError, Error};
 
 /// Describes the TLS error among the causes of `error`, with its remedy; `None` if there is none. `ca` names the setting for the trusted CAs,
 /// and `identity` the one for the client certificate, if there is such a setting.
-#[must_use]
 pub fn explain(
     error: &(dyn std::error::Error + 'static),
     ca: &str,

@@ -80,7 +80,6 @@ impl Serial {
 impl Chain {
     /// The form that scheduled messages store, which must not change: for each certificate, its
     /// issuer's name and key and its serial number, each after its length as a big-endian `u32`.
-    #[must_use]
     pub fn encode(&self) -> Box<[u8]> {
         let links = self.0.iter();
         let parts = links.flat_map(|it| [&it.issuer.ca.name, &it.issuer.ca.key, &it.serial.0]);
@@ -89,7 +88,6 @@ impl Chain {
     }
 
     /// Reads what [`encode`](Self::encode) has written, up to the first incomplete certificate.
-    #[must_use]
     pub fn decode(mut bytes: &[u8]) -> Self {
         let mut part = || {
             let (length, rest) = bytes.split_first_chunk()?;

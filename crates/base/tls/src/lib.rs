@@ -32,7 +32,6 @@ pub use revocation::{ClientCas, Distrust, Unverified};
 pub use validity::Validity;
 
 /// Starts a client configuration with TLS 1.2 and 1.3, which checks certificates against `clock`.
-#[must_use]
 pub fn client(clock: &Clock) -> ConfigBuilder<ClientConfig, WantsVerifier> {
     ClientConfig::builder_with_details(provider(), Arc::new(Time(clock.clone())))
         .with_safe_default_protocol_versions()
@@ -40,7 +39,6 @@ pub fn client(clock: &Clock) -> ConfigBuilder<ClientConfig, WantsVerifier> {
 }
 
 /// Starts a server configuration with TLS 1.2 and 1.3, which checks certificates against `clock`.
-#[must_use]
 pub fn server(clock: &Clock) -> ConfigBuilder<ServerConfig, WantsVerifier> {
     ServerConfig::builder_with_details(provider(), Arc::new(Time(clock.clone())))
         .with_safe_default_protocol_versions()

@@ -43,7 +43,6 @@ pub struct CertificateDetails {
 
 impl CertificateNames {
     /// Names the certificate for a log; `None` if the node has not seen it.
-    #[must_use]
     pub fn describe(&self) -> Option<String> {
         let CertificateDetails { serial, issuer, .. } = self.details.as_ref()?;
         let name = self.common_name.as_deref().unwrap_or_default();
@@ -69,7 +68,6 @@ impl CertificateDetails {
 }
 
 /// Extracts the names and details of a certificate; empty if it cannot be parsed.
-#[must_use]
 pub fn names(der: &[u8]) -> CertificateNames {
     let mut names = CertificateNames::default();
     let Ok((_, certificate)) = X509Certificate::from_der(der) else {
@@ -95,13 +93,11 @@ pub fn names(der: &[u8]) -> CertificateNames {
 }
 
 /// Whether the certificate is that of a CA, which the handshake accepts from no client.
-#[must_use]
 pub fn is_ca(der: &[u8]) -> bool {
     X509Certificate::from_der(der).is_ok_and(|(_, certificate)| certificate.is_ca())
 }
 
 /// Whether a certificate has an RSA key that is too short for the crypto provider.
-#[must_use]
 pub fn has_short_rsa_key(der: &[u8]) -> bool {
     X509Certificate::from_der(der).is_ok_and(|(_, certificate)| {
         let key = certificate.public_key().parsed();

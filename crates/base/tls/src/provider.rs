@@ -31,7 +31,6 @@ const OF_RING: [Algorithm; 9] = [
 ];
 
 /// The crypto provider of all connections.
-#[must_use]
 pub fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
         let mut provider = aws_lc_rs::default_provider();

@@ -133,7 +133,6 @@ impl ClientCas {
     }
 
     /// The trust anchors that are not revoked.
-    #[must_use]
     pub const fn roots(&self) -> &RootCertStore {
         &self.roots
     }
@@ -196,7 +195,6 @@ impl ClientCas {
     }
 
     /// When the first CA expires, in Unix seconds. A CA with several certificates lasts until the last.
-    #[must_use]
     pub fn expires_s(&self) -> u64 {
         let mut ends = HashMap::new();
         for it in &self.trusted {
@@ -207,13 +205,11 @@ impl ClientCas {
     }
 
     /// When the first list becomes outdated, in Unix seconds; `None` if no list announces an update.
-    #[must_use]
     pub fn next_update_s(&self) -> Option<u64> {
         self.current().filter_map(|it| it.next_update_s).min()
     }
 
     /// Is equal on nodes that trust the same CAs and revoke the same certificates, whatever the dates of their lists.
-    #[must_use]
     pub fn digest(&self) -> u32 {
         let mut facts = BTreeSet::new();
         facts.extend((self.trusted.iter()).map(|it| [&*it.ca.name, &*it.ca.key].concat()));
@@ -230,7 +226,6 @@ impl ClientCas {
     }
 
     /// Names the trusted certificates that are not CAs, if there are any.
-    #[must_use]
     pub fn warning_of_pinned(&self) -> Option<String> {
         let pinned = self.trusted.iter().filter(|it| !it.may_sign);
         let subjects = pinned
@@ -247,7 +242,6 @@ impl ClientCas {
     }
 
     /// Problems of the lists that do not prevent their use.
-    #[must_use]
     pub fn warnings(&self, now: SystemTime) -> Vec<String> {
         let now_s = now.duration_since(SystemTime::UNIX_EPOCH);
         let now_s = now_s.unwrap_or_default().as_secs();

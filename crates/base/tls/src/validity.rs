@@ -21,7 +21,6 @@ pub struct Validity {
 
 impl Validity {
     /// Checks a chain against the time `now`. `others` names the peers that will see it, for the warnings.
-    #[must_use]
     pub fn of(chain: &[CertificateDer<'_>], others: &str, now: SystemTime) -> Self {
         let mut found = Self::default();
         for (number, certificate) in chain.iter().enumerate() {
@@ -54,13 +53,11 @@ impl Validity {
     }
 
     /// Whether no certificate of the chain is known to be invalid at this time.
-    #[must_use]
     pub fn contains(&self, time: SystemTime) -> bool {
         self.begins_at.is_none_or(|it| it <= time) && self.ends_at.is_none_or(|it| time <= it)
     }
 
     /// The earliest expiry as a Unix time; 0 if it is unknown.
-    #[must_use]
     pub fn ends_s(&self) -> u64 {
         let ends_at = self.ends_at.unwrap_or(SystemTime::UNIX_EPOCH);
         let since = ends_at.duration_since(SystemTime::UNIX_EPOCH);

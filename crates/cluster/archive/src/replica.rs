@@ -335,7 +335,6 @@ impl Archive {
 }
 
 /// When an entry of history expires, in Unix milliseconds.
-#[must_use]
 pub fn expiry_of(entry: &Entry<'_>) -> Option<u64> {
     archived_of(entry).expires_ms()
 }
@@ -379,7 +378,6 @@ fn append(rules: &[AnySeries], entries: &[Applied], upto: Position) {
 }
 
 /// A message of the log as history stores it.
-#[must_use]
 pub const fn entry_of(archived: Archived<'_>, position: Position) -> Entry<'_> {
     Entry {
         topic: archived.topic,
@@ -392,7 +390,6 @@ pub const fn entry_of(archived: Archived<'_>, position: Position) -> Entry<'_> {
 }
 
 /// An entry of history as the parts of a message.
-#[must_use]
 pub const fn archived_of<'a>(entry: &Entry<'a>) -> Archived<'a> {
     Archived {
         topic: entry.topic,

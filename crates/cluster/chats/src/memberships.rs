@@ -114,7 +114,6 @@ impl TopicMemberships {
     }
 
     /// Whether any user may have a topic membership. It becomes true on all nodes before the first one is added, and stays true.
-    #[must_use]
     pub fn are_used(&self) -> bool {
         *self.control.uses_topic_memberships().borrow()
     }
@@ -145,13 +144,11 @@ impl TopicMemberships {
     }
 
     /// Whether chats are on, by `cluster.chats` or by the flag of a history rule.
-    #[must_use]
     pub fn has_chats(&self) -> bool {
         self.control.has_chats()
     }
 
     /// The filters whose push events name members.
-    #[must_use]
     pub fn member_push_filters(&self) -> Vec<String> {
         self.partitions
             .config

@@ -142,7 +142,6 @@ impl Cluster {
 
     /// Whether this node knows its cluster, so that members can be administered. Below the floor of the data format, that is so before
     /// [`formed`](Self::formed) resolves.
-    #[must_use]
     pub fn is_member(&self) -> bool {
         self.control.settings().borrow().is_some()
     }
@@ -169,7 +168,6 @@ impl Cluster {
     }
 
     /// Whether this node talks to others only over TLS, so that a query may hold secrets.
-    #[must_use]
     pub fn requires_tls(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| !tls.is_optional())
     }
@@ -181,7 +179,6 @@ impl Cluster {
     }
 
     /// The status for operators: members, Raft groups, and this node's role in them.
-    #[must_use]
     pub fn status(&self) -> Status {
         let mut status = self.control_plane.status();
         for group in &mut status.groups {
@@ -218,19 +215,16 @@ impl Cluster {
 
     /// Derives a key for one purpose. It is the same on all nodes, and secret outside the cluster. It changes when the cluster secret is
     /// rotated, so nothing that is stored may depend on it.
-    #[must_use]
     pub fn derive_key(&self, purpose: &str) -> [u8; 32] {
         self.identity.derive_key(purpose)
     }
 
     /// The id in this node's data directory; it survives restarts.
-    #[must_use]
     pub fn node_id(&self) -> NodeId {
         self.partitions.local.node
     }
 
     /// The id of the cluster. Unlike its [mark](Self::mark), it changes with a restore.
-    #[must_use]
     pub fn id(&self) -> ClusterId {
         self.control
             .state(|state| state.cluster())
@@ -238,7 +232,6 @@ impl Cluster {
     }
 
     /// The part of a message id that distinguishes this cluster from others.
-    #[must_use]
     pub fn mark(&self) -> ClusterMark {
         self.control.mark()
     }
@@ -247,32 +240,27 @@ impl Cluster {
     ///
     /// # Panics
     /// Before [`formed`](Self::formed).
-    #[must_use]
     pub fn partitions(&self) -> u16 {
         self.partitions.count()
     }
 
     /// The partition of a Topic Name.
-    #[must_use]
     pub fn partition_of(&self, topic: &TopicName) -> PartitionId {
         self.partitions.of_topic(topic)
     }
 
     /// Whether this node leads the partition, as far as it knows.
-    #[must_use]
     pub fn leads(&self, partition: PartitionId) -> bool {
         let replica = self.partitions.groups.partition(partition);
         replica.is_some_and(|it| it.is_leader())
     }
 
     /// The partitions that hold topics which the filter can match.
-    #[must_use]
     pub fn partitions_of(&self, filter: &TopicFilter) -> Vec<PartitionId> {
         self.partitions.of_filter(filter)
     }
 
     /// The partition that holds the session of a client.
-    #[must_use]
     pub fn session_partition(&self, client: &ClientId) -> PartitionId {
         self.partitions.of_client(client)
     }
@@ -291,7 +279,6 @@ impl Cluster {
     }
 
     /// The setting that a filter of `$events/` lacks, if the cluster publishes none of its events.
-    #[must_use]
     pub fn missing_event_source(&self, filter: &TopicFilter) -> Option<&'static str> {
         let settings = self.partitions.config.settings.get();
         let has_push = !self.partitions.config.all_push_filters().is_empty();
@@ -322,7 +309,6 @@ impl Cluster {
     }
 
     /// A member's name, or its id if it is not a member.
-    #[must_use]
     pub fn name_of(&self, node: NodeId) -> String {
         self.control.name_of(node)
     }

@@ -232,7 +232,6 @@ impl Backups {
     }
 
     /// The state of backups, for metrics and the API.
-    #[must_use]
     pub fn status(&self) -> BackupStatus {
         BackupStatus {
             last_ms: self.control.state(ControlState::last_backup_ms),

@@ -43,7 +43,6 @@ impl SettingsStore {
     }
 
     /// Reads the local replica.
-    #[must_use]
     pub fn view(&self) -> SettingsView {
         self.control.state(|state| {
             let members = || state.counted_members();
@@ -97,7 +96,6 @@ impl SettingsStore {
     }
 
     /// See [`ClusterSettings::is_provisional`].
-    #[must_use]
     pub fn is_provisional(&self) -> bool {
         self.partitions.config.settings.get().is_provisional
     }

@@ -93,7 +93,6 @@ async fn forgets_erasures(group: &Partition, access: RawAccess) -> bool {
 }
 
 /// The directory of a partition's history files.
-#[must_use]
 pub fn history_dir(data_dir: &Path, partition: PartitionId) -> PathBuf {
     data_dir.join("history").join(partition.to_string())
 }

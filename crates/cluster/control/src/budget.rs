@@ -79,7 +79,6 @@ impl Budget {
     }
 
     /// The names of the members that offer less than their limit allows, whether they are up or not.
-    #[must_use]
     pub fn lowered_offers(&self) -> Vec<String> {
         self.control.state(|state| {
             let members = state.members().iter();
@@ -89,7 +88,6 @@ impl Budget {
     }
 
     /// Whether the control group has no memory for further routes, users and ACL rules.
-    #[must_use]
     pub fn is_control_full(&self) -> bool {
         self.control.state(ControlState::memory) >= self.ceiling.load(Ordering::Relaxed)
     }
@@ -103,7 +101,6 @@ impl Budget {
     }
 
     /// The number of partitions that are placed on this node, and that it has no memory for.
-    #[must_use]
     pub fn unfit_replicas(&self) -> usize {
         let placed = self
             .control

@@ -31,7 +31,6 @@ pub(crate) async fn stop_at_fork(node: OpaqueArc<ThisNode>, registry: Registry) 
 
 impl StoredIdentity {
     /// Whether the node stopped because the cluster went on without entries that it had committed.
-    #[must_use]
     pub fn is_forked(&self) -> bool {
         self.fenced
             .as_ref()

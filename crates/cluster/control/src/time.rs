@@ -54,7 +54,6 @@ pub(crate) enum TimeObjection {
 
 impl Timekeeper {
     /// The clock for a starting node. It is the system clock until the timekeeper is opened.
-    #[must_use]
     pub fn new_clock() -> Clock {
         Clock::counting_sleep(magpie_platform::time::since_boot)
     }

@@ -90,7 +90,6 @@ impl Qos0Buffers {
     ///
     /// Returns the time of the copy, which a [cut](Self::cut) may have raised. The delivery must
     /// carry that time, and its subscribers must be looked up after this call.
-    #[must_use]
     pub fn store(
         &self,
         partition: PartitionId,
@@ -153,7 +152,6 @@ impl Qos0Buffers {
 
 impl Qos0Copies {
     /// Whether all of the publisher's messages are committed or lost.
-    #[must_use]
     pub fn are_settled(&self) -> bool {
         self.0.iter().all(|it| it.settled.is_cancelled())
     }
@@ -161,7 +159,6 @@ impl Qos0Copies {
     /// Whether the publisher has used half of its part of a buffer. It must then wait for
     /// [capacity](Qos0Buffers::capacity_for) before it publishes more.
     #[inline]
-    #[must_use]
     pub fn is_pressed(&self) -> bool {
         self.0.iter().any(|it| it.is_pressed)
     }

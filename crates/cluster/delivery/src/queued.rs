@@ -100,7 +100,6 @@ impl Queued {
 
     /// Whether the local replica has trimmed its log beyond `after`, so that messages which no session needs may be gone. False without a
     /// local replica.
-    #[must_use]
     pub fn has_trimmed(&self, partition: PartitionId, after: Position) -> bool {
         let group = self.partitions.groups.partition(partition);
         let trimmed = group.map_or(0, |group| group.with_state(PartitionState::trimmed));

@@ -61,7 +61,6 @@ impl Retained {
     }
 
     /// The clock whose stamps order the writes of each topic.
-    #[must_use]
     pub const fn hybrid_clock(&self) -> &HybridClock {
         &self.partitions.hybrid_clock
     }

@@ -182,7 +182,6 @@ impl Sessions {
 
     /// The filters of a client's session in the local replica, if there is one. They may be stale, but are usually those that an attach
     /// will find.
-    #[must_use]
     pub fn filters_known(&self, client: &ClientId) -> Vec<TopicFilter> {
         let group = self
             .partitions
@@ -211,7 +210,6 @@ impl Sessions {
     }
 
     /// Whether connections are to report their start and end for connection events.
-    #[must_use]
     pub fn has_connection_events(&self) -> bool {
         self.partitions.config.settings.get().connection_events
     }

@@ -62,7 +62,6 @@ impl Shares {
     }
 
     /// Returns a reader of the messages that a partition's share groups assign to this node's connections. Use one per partition.
-    #[must_use]
     pub fn assignments(&self, partition: PartitionId) -> AssignmentTail {
         AssignmentTail::new(partition, self.clone())
     }

@@ -171,14 +171,12 @@ impl Subscriptions {
     }
 
     /// Whether the route of `filter` was refused because the cluster's route table is full.
-    #[must_use]
     pub fn is_refused(&self, filter: &TopicFilter) -> bool {
         self.routes.is_refused(self.covers.widen(filter))
     }
 
     /// Whether a filter must be refused, because it needs a new route and the control group has no
     /// memory left. The refusal is counted.
-    #[must_use]
     pub fn lacks_memory_for(&self, filter: &TopicFilter) -> bool {
         let is_refused =
             self.budget.is_control_full() && !self.routes.has(self.covers.widen(filter));
@@ -199,7 +197,6 @@ impl Subscriptions {
     }
 
     /// A filter to add to this node's `route_covers`, if the cluster's routes take much of its memory, and that would remove many.
-    #[must_use]
     pub fn suggested_cover(&self) -> Option<TopicFilter> {
         let budget = self.partitions.config.memory_budget()?;
         self.control.state(|state| {
@@ -210,13 +207,11 @@ impl Subscriptions {
 
     /// Whether this node's tails offer all replicated messages. Otherwise some offer only those of the filters whose
     /// [`watch`](Self::watch) is in effect.
-    #[must_use]
     pub fn has_unfiltered_tails(&self) -> bool {
         self.tails().interest.are_all_local()
     }
 
     /// How far this node's tails have come in the partitions that `filter` can match, including the messages that they have filtered out.
-    #[must_use]
     pub fn tail_positions(&self, filter: &TopicFilter) -> Vec<(PartitionId, Position)> {
         let position = |partition: PartitionId| {
             let index = *self.progress(partition).borrow();

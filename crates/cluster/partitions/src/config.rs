@@ -191,13 +191,11 @@ impl Config {
     }
 
     /// The [budget](Self::memory_budget) of a node with this memory limit.
-    #[must_use]
     pub fn memory_budget_for(limit: u64) -> u64 {
         (limit.saturating_sub(BASE_MEMORY_BYTES) / 4 * 3).max(limit / 4)
     }
 
     /// The lowest memory limit that gives this [budget](Self::memory_budget).
-    #[must_use]
     pub fn memory_limit_for(budget: u64) -> u64 {
         (BASE_MEMORY_BYTES + budget.div_ceil(3) * 4).min(budget * 4)
     }

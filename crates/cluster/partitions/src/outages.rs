@@ -77,14 +77,12 @@ impl Outages {
 
     /// Whether requests for a partition must fail. Costs one atomic load.
     #[inline]
-    #[must_use]
     pub fn contains(&self, partition: PartitionId) -> bool {
         let flag = self.0.flags.get(usize::from(partition.0));
         flag.is_some_and(|it| it.load(Ordering::Relaxed))
     }
 
     /// As [`contains`](Self::contains), for a Raft group.
-    #[must_use]
     pub fn contains_group(&self, group: GroupId) -> bool {
         let number = u16::try_from(group.0.wrapping_sub(1));
         number.is_ok_and(|it| self.contains(PartitionId(it)))
@@ -108,7 +106,6 @@ impl Outages {
     }
 
     /// The error for a read that a partition has not answered. It names the outage if there is one.
-    #[must_use]
     pub fn explain(&self, partition: PartitionId, otherwise: &'static str) -> Error {
         let outage = self.check([partition]).err();
         outage.unwrap_or(Error::NotProposed(otherwise))
@@ -146,7 +143,6 @@ impl Outages {
     }
 
     /// A number that rises whenever a partition becomes available again.
-    #[must_use]
     pub fn recoveries(&self) -> u64 {
         self.0.table.borrow().recoveries
     }
@@ -157,13 +153,11 @@ impl Outages {
     }
 
     /// The marked partitions, in ascending order.
-    #[must_use]
     pub fn list(&self) -> Vec<PartitionId> {
         self.0.table.borrow().marks.keys().copied().collect()
     }
 
     /// The mark of a partition, if it has one.
-    #[must_use]
     pub fn mark(&self, partition: PartitionId) -> Option<OutageMark> {
         let table = self.0.table.borrow();
         table.marks.get(&partition).map(|it| it.mark)

@@ -11,13 +11,11 @@ pub struct ClusterFormat(Arc<AtomicU32>);
 
 impl ClusterFormat {
     /// Starts at `version`.
-    #[must_use]
     pub fn new(version: Version) -> Self {
         Self(Arc::new(version.0.into()))
     }
 
     /// The newest format that may be written. Costs one atomic load.
-    #[must_use]
     pub fn get(&self) -> Version {
         Version(self.0.load(Ordering::Relaxed))
     }

@@ -267,7 +267,6 @@ impl<M: StateMachine> RaftGroup<M> {
     }
 
     /// The group's id.
-    #[must_use]
     pub fn group(&self) -> GroupId {
         self.inner.group
     }
@@ -324,7 +323,6 @@ impl<M: StateMachine> RaftGroup<M> {
     }
 
     /// The longest command, in bytes: 16 MiB, or less if the segments of the node's log are small.
-    #[must_use]
     pub fn command_bytes_max(&self) -> usize {
         COMMAND_BYTES_MAX.min(self.inner.store.payload_bytes_max())
     }
@@ -359,37 +357,31 @@ impl<M: StateMachine> RaftGroup<M> {
     }
 
     /// The current term and leader.
-    #[must_use]
     pub fn leadership(&self) -> Leadership {
         *self.inner.leadership.borrow()
     }
 
     /// The leader, if one is known.
-    #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         self.leadership().leader
     }
 
     /// Whether this node considers itself the leader; see [`Leadership::is_here`].
-    #[must_use]
     pub fn is_leader(&self) -> bool {
         self.leadership().is_here
     }
 
     /// Subscribes to changes of the term and the leader.
-    #[must_use]
     pub fn watch_leadership(&self) -> watch::Receiver<Leadership> {
         self.inner.leadership.clone()
     }
 
     /// Subscribes to the index of the last applied entry, which never decreases.
-    #[must_use]
     pub fn watch_applied(&self) -> watch::Receiver<u64> {
         self.inner.shared.applied()
     }
 
     /// Index of the last applied entry.
-    #[must_use]
     pub fn applied(&self) -> u64 {
         *self.watch_applied().borrow()
     }
@@ -436,19 +428,16 @@ impl<M: StateMachine> RaftGroup<M> {
     }
 
     /// The indexes of the entries in the log, applied or not.
-    #[must_use]
     pub fn log_range(&self) -> Range<u64> {
         self.inner.store.range()
     }
 
     /// About how many bytes of the log are held for a member that is absent or behind.
-    #[must_use]
     pub fn log_held_bytes(&self) -> u64 {
         crate::log_hold::held_bytes(&self.inner.store)
     }
 
     /// A reader of this replica's log and checkpoint.
-    #[must_use]
     pub fn stored(&self, _: RawAccess) -> Stored {
         Stored {
             store: self.inner.store.clone(),
@@ -465,14 +454,12 @@ impl<M: StateMachine> RaftGroup<M> {
     }
 
     /// How many snapshots this replica has installed since it started.
-    #[must_use]
     pub fn installs(&self) -> u64 {
         self.inner.shared.installs()
     }
 
     /// The index up to which every entry is followed by at least `bytes` of log, or is older than `age`. The result is approximate and errs
     /// low, because it comes from samples taken since this process started.
-    #[must_use]
     pub fn settled(&self, bytes: u64, age: Duration) -> Option<u64> {
         self.inner.store.growth().settled(bytes, age)
     }
@@ -490,13 +477,11 @@ impl<M: StateMachine> RaftGroup<M> {
     }
 
     /// Subscribes to the group's permanent failure. The process should exit when there is one.
-    #[must_use]
     pub fn fatal(&self) -> watch::Receiver<Option<Failure>> {
         self.inner.fatal.clone()
     }
 
     /// The current log positions and replication progress.
-    #[must_use]
     pub fn metrics(&self) -> Metrics {
         let raft = self.inner.raft.metrics().borrow_watched().clone();
         let last_log = raft.last_log_index.unwrap_or(0);

@@ -89,7 +89,6 @@ pub enum MembersError {
 
 impl<M: StateMachine> RaftGroup<M> {
     /// The effective membership, which may not be committed yet.
-    #[must_use]
     pub fn members(&self) -> Members {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();

@@ -35,7 +35,6 @@ pub struct Metrics {
 
 impl Metrics {
     /// Whether `node` is close enough to the leader's log to become a voter or the leader. Always `false` unless this node is the leader.
-    #[must_use]
     pub fn has_caught_up(&self, node: NodeId) -> bool {
         let mut rows = self.replication.iter();
         rows.any(|row| row.node == node && row.matched.is_some() && row.lag <= CAUGHT_UP)

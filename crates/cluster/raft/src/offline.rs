@@ -67,7 +67,6 @@ impl StoppedReplica {
     }
 
     /// The term and index of the last entry. Of a group's replicas, the one with the highest pair has every committed entry that any has.
-    #[must_use]
     pub const fn last(&self) -> (u64, u64) {
         self.last
     }
@@ -79,7 +78,6 @@ impl StoppedReplica {
     }
 
     /// The indexes of the entries that the log still has.
-    #[must_use]
     pub fn logged(&self) -> Range<u64> {
         self.entries.clone()
     }

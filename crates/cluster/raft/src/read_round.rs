@@ -44,7 +44,6 @@ enum Outcome {
 
 impl ReadRounds {
     /// `within` is the timeout of one node's reply.
-    #[must_use]
     pub fn new(registry: Registry, channels: Channels, within: Duration) -> Self {
         Self {
             node: channels.identity().node,

@@ -86,14 +86,12 @@ impl Registry {
 
     /// Subscribes to the discovery of a fork. All RPCs are rejected from then on, and the node must
     /// stop for good.
-    #[must_use]
     pub fn fork(&self) -> watch::Receiver<Option<Fork>> {
         self.participation.fork.subscribe()
     }
 
     /// Whether a replica may still lack committed entries after a restart or a rollback. Its leader
     /// cannot tell, because it remembers what the replica once had.
-    #[must_use]
     pub fn is_recovering(&self) -> bool {
         let flag = &self.participation.is_recovering;
         if flag.load(Ordering::Acquire)
@@ -106,13 +104,11 @@ impl Registry {
     }
 
     /// As [`is_recovering`](Self::is_recovering), apart from the `leaderless` groups, which cannot catch up.
-    #[must_use]
     pub fn is_recovering_except(&self, leaderless: &[GroupId]) -> bool {
         self.is_recovering() && (!self.is_open() || self.has_replica_behind(leaderless))
     }
 
     /// Whether this node has lost entries that it had acknowledged, and has not caught up since.
-    #[must_use]
     pub fn is_rolled_back(&self) -> bool {
         self.is_recovering()
             && self

@@ -59,7 +59,6 @@ pub struct Registry {
 
 impl Registry {
     /// Creates the gRPC service, wrapped in the member check of `guard`.
-    #[must_use]
     pub(crate) fn service(
         &self,
         guard: &Guard,
@@ -95,7 +94,6 @@ impl Registry {
     }
 
     /// Whether RPCs are accepted.
-    #[must_use]
     pub fn is_open(&self) -> bool {
         self.participation.check().is_ok()
     }

@@ -11,7 +11,6 @@ use super::pinned::{REQUEST_EVERY, stopped};
 
 impl<M: StateMachine> RaftGroup<M> {
     /// The shards of this replica.
-    #[must_use]
     pub fn shards(&self) -> Shards {
         self.inner.shared.shards.read().clone()
     }

@@ -46,13 +46,11 @@ pub struct Stored {
 
 impl Stored {
     /// The indexes of the entries in the log, applied or not.
-    #[must_use]
     pub fn range(&self) -> Range<u64> {
         self.store.range()
     }
 
     /// Whether reading the entry at `index` needs the disk. If it does not, no later entry does.
-    #[must_use]
     pub fn needs_disk(&self, index: u64) -> bool {
         self.store.needs_disk(index..index + 1)
     }

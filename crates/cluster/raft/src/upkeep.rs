@@ -104,7 +104,6 @@ impl<M: StateMachine> RaftGroup<M> {
     }
 
     /// The positions and lengths of at most `count_max` damaged records that the state needs.
-    #[must_use]
     pub fn damaged(&self, count_max: usize) -> Vec<(Position, u32)> {
         let records = self.inner.shared.records();
         self.with_state(|state| records.damaged(count_max, |it| state.holds_record(it)))
@@ -145,7 +144,6 @@ impl<M: StateMachine> RaftGroup<M> {
     }
 
     /// The length of this replica's payload files, and the number of those that are damaged.
-    #[must_use]
     pub fn payload_usage(&self) -> (u64, usize) {
         self.inner.shared.records().usage()
     }

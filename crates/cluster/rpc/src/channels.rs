@@ -81,13 +81,11 @@ struct PooledChannel {
 
 impl Channels {
     /// Creates a pool that connects to the addresses in `directory`, without TLS.
-    #[must_use]
     pub fn new(identity: Arc<Identity>, directory: Directory) -> Self {
         Self::with_tls(identity, directory, None)
     }
 
     /// Like [`new`](Self::new), with mTLS if `tls` is given.
-    #[must_use]
     pub fn with_tls(
         identity: Arc<Identity>,
         directory: Directory,
@@ -106,25 +104,21 @@ impl Channels {
     }
 
     /// The directory in which the channels look up addresses.
-    #[must_use]
     pub fn directory(&self) -> &Directory {
         &self.inner.directory
     }
 
     /// The identity that the channels present.
-    #[must_use]
     pub fn identity(&self) -> &Arc<Identity> {
         &self.inner.identity
     }
 
     /// The channel to `node` for [`Purpose::Forwarding`].
-    #[must_use]
     pub fn forwarding(&self, node: NodeId) -> PeerChannel {
         self.to(node, Purpose::Forwarding)
     }
 
     /// The channel to `node` for `purpose`, created on first use.
-    #[must_use]
     pub fn to(&self, node: NodeId, purpose: Purpose) -> PeerChannel {
         let mut open = self.inner.open.lock();
         let pooled = open.entry((node, purpose)).or_insert_with(|| {
@@ -135,7 +129,6 @@ impl Channels {
     }
 
     /// All pooled channels.
-    #[must_use]
     pub fn all(&self) -> Vec<PeerChannel> {
         let open = self.inner.open.lock();
         open.values().map(|pooled| pooled.channel.clone()).collect()
@@ -172,7 +165,6 @@ impl Channels {
     }
 
     /// Creates an unpooled channel to `node`, to try a [route](Self::route).
-    #[must_use]
     pub fn probe(&self, node: NodeId, tunnel: Option<Tunnel>) -> PeerChannel {
         self.dial_node(node, tunnel).channel
     }
@@ -219,7 +211,6 @@ impl Channels {
     }
 
     /// Creates an unpooled channel to `host:port`, for calls to a node whose id is not known.
-    #[must_use]
     pub fn stranger(&self, address: &str) -> PeerChannel {
         let address = address.to_owned();
         self.dial(None, None, move || Some(address.clone())).channel

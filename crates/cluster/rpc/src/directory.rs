@@ -37,13 +37,11 @@ impl Directory {
     }
 
     /// The address of `node`, if it is known.
-    #[must_use]
     pub fn address(&self, node: NodeId) -> Option<String> {
         self.addresses.borrow().get(&node).cloned()
     }
 
     /// Subscribes to changes of the addresses.
-    #[must_use]
     pub fn watch(&self) -> watch::Receiver<BTreeMap<NodeId, String>> {
         self.addresses.subscribe()
     }

@@ -82,7 +82,6 @@ struct CallerChecks {
 
 impl Guard {
     /// Creates a guard that checks calls against this node's `identity`.
-    #[must_use]
     pub fn new(identity: Arc<Identity>) -> Self {
         Self {
             inner: Arc::new(CallerChecks {
@@ -106,13 +105,11 @@ impl Guard {
     }
 
     /// Whether this node has a second secret.
-    #[must_use]
     pub fn has_second_secret(&self) -> bool {
         self.inner.identity.secrets.load().second.is_some()
     }
 
     /// Compares the secrets that an accepted call has presented with this node's current ones.
-    #[must_use]
     pub fn compare_secrets<T>(&self, request: &Request<T>) -> PeerSecrets {
         let own = self.inner.identity.secrets.load();
         let metadata = request.metadata();
@@ -124,7 +121,6 @@ impl Guard {
     }
 
     /// The callers that were refused for their secret in the last seconds, by the node id that they claim.
-    #[must_use]
     pub fn refused_callers(&self) -> BTreeMap<NodeId, IpAddr> {
         self.inner.refused.recent()
     }
@@ -149,14 +145,12 @@ impl Guard {
 
     /// An interceptor for services between members. A call must have the right secret, come from the same cluster, name this node as its
     /// target, and pass the [additional check](Self::set_doorkeeper).
-    #[must_use]
     pub fn members(&self) -> MemberGuard {
         MemberGuard(self.clone())
     }
 
     /// An interceptor for services that nodes call before they have joined a cluster. A call must have the right secret, and must not name
     /// another node as its target.
-    #[must_use]
     pub fn strangers(&self) -> StrangerGuard {
         StrangerGuard(self.clone())
     }

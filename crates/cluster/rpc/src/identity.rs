@@ -28,7 +28,6 @@ pub struct Secret(MetadataValue<Ascii>);
 
 impl Secret {
     /// Encodes the configured secret as a metadata value.
-    #[must_use]
     pub fn new(secret: &[u8]) -> Self {
         let mut hex = String::with_capacity(secret.len() * 2 + 1);
         // A header value must not be empty. The prefix allows an empty secret, which a single node on loopback may have.
@@ -67,7 +66,6 @@ impl Secrets {
 impl Identity {
     /// Derives a key for `purpose` from the first cluster secret, so all nodes of the cluster get the same key and outsiders cannot compute
     /// it. The key changes when the secret is rotated. A single node without a secret derives it from its node id.
-    #[must_use]
     pub fn derive_key(&self, purpose: &str) -> [u8; 32] {
         let secret = &self.secrets.load().first;
         let mut mac = Hmac::<Sha256>::new_from_slice(secret.0.as_bytes())
@@ -94,13 +92,11 @@ pub struct Identity {
 
 impl Identity {
     /// Creates an identity without a cluster; [`join`](Self::join) sets it.
-    #[must_use]
     pub fn new(node: NodeId, incarnation: Incarnation, secret: Secret) -> Arc<Self> {
         Self::knowing(Version::NEWEST, node, incarnation, secret)
     }
 
     /// Like [`new`](Self::new), for a node that reads data formats up to `newest`.
-    #[must_use]
     pub fn knowing(
         newest: Version,
         node: NodeId,
@@ -121,7 +117,6 @@ impl Identity {
 
     /// The cluster that this node has joined. Until there is one, [`Guard::members`](crate::Guard::members) rejects all calls to and from
     /// this node.
-    #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
         self.cluster.get().copied()
     }

@@ -107,13 +107,11 @@ impl NodeTls {
     }
 
     /// Whether this node's own certificate is valid at the time that the node believes it to be.
-    #[must_use]
     pub fn is_valid_now(&self) -> bool {
         self.configs.load().validity.contains(self.clock.now())
     }
 
     /// Whether this node also talks to others in plain text.
-    #[must_use]
     pub const fn is_optional(&self) -> bool {
         self.files.is_optional
     }

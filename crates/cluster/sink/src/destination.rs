@@ -151,7 +151,6 @@ pub(crate) enum Kind {
 
 impl Destination {
     /// The view for the API and the log.
-    #[must_use]
     pub fn redacted(&self) -> Redacted {
         let is = |kind| self.kind() == Some(kind);
         Redacted {
@@ -180,13 +179,11 @@ impl Destination {
     }
 
     /// Whether it is another MQTT broker.
-    #[must_use]
     pub fn is_bridge(&self) -> bool {
         self.kind() == Some(Kind::Mqtt)
     }
 
     /// The stored form, with the secrets.
-    #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("all fields are serializable")
     }

@@ -105,7 +105,6 @@ impl Link {
     }
 
     /// Whether the receiver keeps closing connections on this event, and may never accept it. Then call [`examine`](Self::examine).
-    #[must_use]
     pub fn suspects(&self, event: &Event) -> bool {
         let case = self.case.as_ref().filter(|it| it.id == event.id);
         case.is_some_and(|it| it.closes >= CLOSES_MAX) && self.suspicion(event).is_some()

@@ -91,19 +91,16 @@ impl Sender {
     }
 
     /// The most events that one [`send`](Link::send) should carry.
-    #[must_use]
     pub const fn batch_max(&self) -> usize {
         self.batch_max
     }
 
     /// The sink's condition and template, which the caller applies before it sends an event.
-    #[must_use]
     pub fn shape(&self) -> &Shape {
         &self.shape
     }
 
     /// The link for the messages of one of the cluster's partitions.
-    #[must_use]
     pub fn link(&self, partition: u16) -> Link {
         let route = match self.client.clone() {
             Client::Http(webhook) => Route::Http(webhook, Mutex::new(Pace::new(self.rate, 1))),

@@ -123,7 +123,6 @@ impl Shape {
 
     /// Evaluates the condition and the template. Receivers rely on deletes and on the notices of
     /// erasures, so no condition applies to those.
-    #[must_use]
     pub fn apply(&self, event: &Event) -> Shaped {
         if !self.has_condition && self.format.is_none() {
             return Shaped::Sent(None);

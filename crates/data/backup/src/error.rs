@@ -75,7 +75,6 @@ pub enum Error {
 
 impl Error {
     /// Whether the file itself is at fault, as opposed to the way to it, a key, or this release.
-    #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {
             Self::Newer { .. } | Self::IsPart(_) | Self::Unnamed => false,

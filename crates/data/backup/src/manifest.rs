@@ -135,7 +135,6 @@ pub struct Piece {
 
 impl Piece {
     /// The range of positions.
-    #[must_use]
     pub const fn span(&self) -> Span {
         Span {
             above: self.above,
@@ -156,7 +155,6 @@ impl Manifest {
     pub const FRAME_BYTES_MAX: u64 = 320 << 10;
 
     /// The manifest with which these bytes end. It shows that a file is not truncated. Its checksum depends on the whole file, and is not verified.
-    #[must_use]
     pub fn at_end_of(bytes: &[u8]) -> Option<Self> {
         let (bytes, _crc) = bytes.split_last_chunk::<4>()?;
         (0..bytes.len()).rev().find_map(|start| {
@@ -169,7 +167,6 @@ impl Manifest {
     }
 
     /// For each partition, the log index at which the backup ends.
-    #[must_use]
     pub fn indexes(&self) -> Vec<u64> {
         self.sections
             .iter()

@@ -22,7 +22,6 @@ pub struct Name {
 
 impl Name {
     /// Returns `None` for the name of any other file.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (dated, kind) = text.split_once('.')?;
         let name = Self {
@@ -36,7 +35,6 @@ impl Name {
     }
 
     /// The name of one of its parts: `.partN` comes before `.age`.
-    #[must_use]
     pub fn part(self, PartitionId(partition): PartitionId) -> String {
         let plain = Self {
             is_encrypted: false,
@@ -49,7 +47,6 @@ impl Name {
     }
 
     /// The reverse of [`part`](Self::part).
-    #[must_use]
     pub fn parse_part(text: &str) -> Option<(Self, PartitionId)> {
         let (plain, rest) = text.split_once(".part")?;
         let number = rest.strip_suffix(".age");

@@ -11,7 +11,6 @@ const INDEX_MAX: u64 = 7 << 45;
 ///
 /// It grows faster than any log. So it is also above what the old cluster wrote after the sources were made, and above everything in an
 /// earlier restore of the same sources.
-#[must_use]
 pub fn index_by_clock(now_ms: u64, highest: u64) -> Option<u64> {
     let index = now_ms.checked_sub(EPOCH_MS)?.checked_mul(INDEXES_PER_S)? / 1000;
     (highest < index && index < INDEX_MAX).then_some(index)
@@ -19,7 +18,6 @@ pub fn index_by_clock(now_ms: u64, highest: u64) -> Option<u64> {
 
 /// The time of the restore from which a log has grown to `index`, late by a second for every 65,536 entries since. A log that began at 0, or
 /// under a wrong clock, gives a time near the start of 2020.
-#[must_use]
 pub const fn restored_at_ms(index: u64) -> u64 {
     EPOCH_MS + index.saturating_mul(1000) / INDEXES_PER_S
 }

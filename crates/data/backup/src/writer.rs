@@ -12,19 +12,16 @@ use crate::{Header, Manifest, Piece, Progress, Section, SectionSize, frame};
 const BLOCK_BYTES: usize = 256 << 10;
 
 /// The first bytes of every backup.
-#[must_use]
 pub fn preamble() -> Vec<u8> {
     [&frame::MAGIC[..], &frame::VERSION.to_le_bytes()].concat()
 }
 
 /// A note that reports progress, and keeps an idle connection open.
-#[must_use]
 pub fn progress_note(progress: Progress) -> Vec<u8> {
     frame::encode(0, frame::PROGRESS, &json(&progress)).0
 }
 
 /// A note that ends a failed backup. Readers report `reason` as [`Error::Failed`](crate::Error::Failed).
-#[must_use]
 pub fn failure_note(reason: &str) -> Vec<u8> {
     frame::encode(0, frame::FAILURE, reason.as_bytes()).0
 }

@@ -55,13 +55,11 @@ impl BlockWriter {
     }
 
     /// The encoded entries.
-    #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
     /// Returns the encoded entries.
-    #[must_use]
     pub fn finish(self) -> Vec<u8> {
         self.bytes
     }

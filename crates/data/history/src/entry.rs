@@ -45,14 +45,12 @@ impl Span {
     };
 
     /// The positions that both spans have, if any.
-    #[must_use]
     pub fn intersect(self, other: Self) -> Option<Self> {
         let (above, upto) = (self.above.max(other.above), self.upto.min(other.upto));
         (above < upto).then_some(Self { above, upto })
     }
 
     /// Whether the position is in the range.
-    #[must_use]
     pub const fn contains(self, position: u64) -> bool {
         self.above < position && position <= self.upto
     }
@@ -80,7 +78,6 @@ pub struct Order {
 
 impl Order {
     /// Begins a run of this span.
-    #[must_use]
     pub const fn of(span: Span) -> Self {
         Self {
             span,
@@ -134,7 +131,6 @@ pub struct Selection<'a> {
 
 impl<'a> Selection<'a> {
     /// Every entry of a span.
-    #[must_use]
     pub const fn of(span: Span) -> Self {
         Self {
             topics: Topics::Prefix(&[]),
@@ -146,7 +142,6 @@ impl<'a> Selection<'a> {
     }
 
     /// The entries of one topic in a span.
-    #[must_use]
     pub const fn of_topic(topic: &'a [u8], span: Span) -> Self {
         Self {
             topics: Topics::Exact(topic),

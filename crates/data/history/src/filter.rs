@@ -44,7 +44,6 @@ impl From<bool> for Verdict {
 
 impl Verdict {
     /// The form in which new runs store the entry.
-    #[must_use]
     pub fn apply<'a>(&'a self, entry: &Entry<'a>) -> Option<Entry<'a>> {
         match self {
             Self::Intact => Some(*entry),
@@ -104,7 +103,6 @@ impl<'a> Found<'a> {
 
     /// The entry as readers may see it; `None` if it is erased without remains.
     #[inline]
-    #[must_use]
     pub fn entry(&self) -> Option<Entry<'_>> {
         let stored = self.stored()?;
         if matches!(self.verdict(), Verdict::Intact) {
@@ -117,19 +115,16 @@ impl<'a> Found<'a> {
     }
 
     /// The entry as it is copied into another run. It may be a trace, which has no erased text.
-    #[must_use]
     pub fn stored(&self) -> Option<Entry<'_>> {
         self.verdict().apply(self.unfiltered)
     }
 
     /// The entry even if it is erased, to tell what kind of message that was. None of its content may be passed on.
-    #[must_use]
     pub const fn despite_erasure(&self) -> &Entry<'a> {
         self.unfiltered
     }
 
     /// The erased sender, if the entry is a trace.
-    #[must_use]
     pub fn traced_sender(&self) -> Option<&'a [u8]> {
         matches!(self.verdict(), Verdict::Reduced { is_trace: true, .. })
             .then_some(self.unfiltered.sender)
@@ -145,7 +140,6 @@ impl<'a> Found<'a> {
     }
 
     /// The size of the topic, the sender and the body.
-    #[must_use]
     pub const fn bytes(&self) -> usize {
         self.topic.len() + self.unfiltered.sender.len() + self.unfiltered.body.len()
     }

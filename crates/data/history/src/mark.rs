@@ -19,7 +19,6 @@ pub struct Erased {
 
 impl Erased {
     /// Everything up to a position.
-    #[must_use]
     pub const fn upto(position: u64) -> Self {
         Self {
             recent: position,

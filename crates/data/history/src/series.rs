@@ -79,7 +79,6 @@ impl Series {
     }
 
     /// The series as it is now. Do not hold a lock that the [filter](crate::StoreFiles::filtered_by) takes.
-    #[must_use]
     pub fn view(&self) -> View {
         // The filter comes first. An erasure is forgotten once no new view has its entries, but an older view may still have them.
         let filter = (self.filter)();
@@ -90,13 +89,11 @@ impl Series {
     }
 
     /// The positions that are only in memory. The log must keep them, and the next append continues behind them.
-    #[must_use]
     pub fn buffered(&self) -> Span {
         self.contents.lock().view.memtable.span
     }
 
     /// The memory that the buffered entries take, in bytes.
-    #[must_use]
     pub fn buffered_bytes(&self) -> usize {
         self.contents.lock().view.memtable.memory()
     }

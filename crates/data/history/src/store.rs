@@ -120,19 +120,16 @@ impl StoreFiles {
     }
 
     /// Whether the directory is known not to exist.
-    #[must_use]
     pub fn is_missing(&self) -> bool {
         self.names.is_empty() && matches!(self.dir.try_exists(), Ok(false))
     }
 
     /// Whether the directory has no file.
-    #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.names.is_empty()
     }
 
     /// Whether it has messages, but no record of any erasure that it has completed or made up for.
-    #[must_use]
     pub fn has_runs_without_mark(&self) -> bool {
         let mut runs = self.series.values().flat_map(|it| &it.runs);
         runs.any(|it| it.summary.messages > 0)
@@ -174,7 +171,6 @@ impl StoreFiles {
 
 impl Store {
     /// The positions up to which the replica has completed erasures; 0 if it has completed none.
-    #[must_use]
     pub fn erased(&self) -> Erased {
         let Erased { recent, old } = self.erased.get();
         Erased {
@@ -184,7 +180,6 @@ impl Store {
     }
 
     /// The free space of its file system; 0 if that is unknown.
-    #[must_use]
     pub fn free_bytes(&self) -> u64 {
         let space = self
             .dir
@@ -194,7 +189,6 @@ impl Store {
     }
 
     /// The cache that it shares with the node's other stores.
-    #[must_use]
     pub fn cache(&self) -> &Cache {
         &self.shared.cache
     }
@@ -217,7 +211,6 @@ impl Store {
     }
 
     /// Whether these erasures were completed, or the files were [discarded](Self::discard) after them.
-    #[must_use]
     pub fn is_clear_of(&self, erasures: Erased) -> bool {
         let clear = self.erased.get().max(self.discarded.get());
         clear.max(erasures) == clear
@@ -234,7 +227,6 @@ impl Store {
     }
 
     /// The series with this id, which is empty if it is new.
-    #[must_use]
     pub fn series(&self, id: u64) -> Arc<Series> {
         let new = || {
             Series::new(
@@ -254,7 +246,6 @@ impl Store {
     }
 
     /// The ids of all series.
-    #[must_use]
     pub fn ids(&self) -> Vec<u64> {
         self.series.lock().keys().copied().collect()
     }

@@ -22,7 +22,6 @@ pub struct View {
 
 impl View {
     /// The positions that the series answers for: above its floor, and up to the last appended one.
-    #[must_use]
     pub fn span(&self) -> Span {
         Span {
             above: self.floor,
@@ -36,7 +35,6 @@ impl View {
     }
 
     /// The parts of `span` that the series lacks, oldest first.
-    #[must_use]
     pub fn holes(&self, span: Span) -> Vec<Span> {
         let mut above = self.floor;
         let parts = self.files.intact().into_iter().chain([self.memtable.span]);
@@ -52,13 +50,11 @@ impl View {
     }
 
     /// The oldest part of `span` that one run or the memtable has. Copying a hole in such pieces keeps the sizes of the runs.
-    #[must_use]
     pub fn first_piece(&self, span: Span) -> Option<Span> {
         self.pieces(span).next()
     }
 
     /// As [`first_piece`](Self::first_piece), but the newest.
-    #[must_use]
     pub fn last_piece(&self, span: Span) -> Option<Span> {
         self.pieces(span).next_back()
     }
@@ -83,7 +79,6 @@ impl View {
     }
 
     /// The highest position of an entry in the run that ends at `upto`; `None` if there is no such run, or it cannot be read.
-    #[must_use]
     pub fn last_position(&self, upto: u64) -> Option<u64> {
         let run = self
             .files
@@ -100,7 +95,6 @@ impl View {
     }
 
     /// The earliest time of an entry in the runs above a position.
-    #[must_use]
     pub fn earliest_ms_above(&self, position: u64) -> Option<u64> {
         let later = self
             .runs()
@@ -136,7 +130,6 @@ impl View {
     }
 
     /// Whether the file of a check is still part of the series. Otherwise it was merged or has expired, and the check means nothing.
-    #[must_use]
     pub fn has_file_of(&self, check: &Check) -> bool {
         self.files.has(&check.run)
     }

@@ -31,13 +31,11 @@ enum Stage {
 
 impl CatchingUp {
     /// Waits for the retained messages of the SUBSCRIBE packets that were answered.
-    #[must_use]
     pub const fn with_retained() -> Self {
         Self(Stage::Retained)
     }
 
     /// Waits for the messages of a resumed session, apart from those of share groups.
-    #[must_use]
     pub const fn with_queue() -> Self {
         Self(Stage::Resuming)
     }

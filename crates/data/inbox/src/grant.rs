@@ -44,7 +44,6 @@ impl Grant {
     }
 
     /// The delivery of a stored message. `qos` is not always the grant's: a share group or an earlier connection may have fixed it.
-    #[must_use]
     pub fn delivery(self, item: &LogMessage, qos: QoS, origin: Origin, now: Now) -> Delivery {
         // [MQTT-3.3.1-8 v3.1.1]
         let is_retained = matches!(origin, Origin::Retained(..));
@@ -74,7 +73,6 @@ pub struct Now {
 impl Now {
     /// When a message that was accepted at `published_ms` expires, if ever. One with an interval of 0 has a second to reach the clients that are
     /// connected.
-    #[must_use]
     pub fn expiry_of(self, message: &Message, published_ms: u64) -> Option<Instant> {
         let seconds = message.properties.as_ref()?.expiry_interval_s?;
         let expires_ms = published_ms.saturating_add(u64::from(seconds.max(1)) * 1000);

@@ -114,7 +114,6 @@ impl Inbox {
 
     /// Whether all deliveries taken from the queue have been passed to the session.
     #[inline]
-    #[must_use]
     pub fn is_drained(&self) -> bool {
         self.batch.is_empty()
     }
@@ -361,7 +360,6 @@ impl Inbox {
     }
 
     /// Where a subscription began, unless the session has long read past that.
-    #[must_use]
     pub fn start_of(&self, filter: &TopicFilter) -> Option<&[(PartitionId, Position)]> {
         self.subscriptions.start_of(filter)
     }
@@ -425,13 +423,11 @@ impl Inbox {
 
     /// The memory of the retained messages that were read and not yet sent. The queue does not count them.
     #[inline]
-    #[must_use]
     pub fn retained_bytes(&self) -> usize {
         self.retained.as_ref().map_or(0, |it| it.ready_bytes)
     }
 
     /// The filters whose stored subscriptions still wait for retained messages.
-    #[must_use]
     pub fn pending_retained(&self) -> HashSet<TopicFilter> {
         let retained = self.retained.iter();
         retained.flat_map(|it| it.pending()).cloned().collect()
@@ -455,7 +451,6 @@ impl Inbox {
 
     /// Whether [`shrink`](Self::shrink) may free something.
     #[inline]
-    #[must_use]
     pub fn has_capacity(&self) -> bool {
         self.batch.capacity() > 0
     }

@@ -73,7 +73,6 @@ impl Origin {
 
     /// Where its message was published.
     #[inline]
-    #[must_use]
     pub const fn in_log(self) -> Option<(PartitionId, Position)> {
         match self {
             // A notice of a gap was never published.

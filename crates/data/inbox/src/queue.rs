@@ -74,7 +74,6 @@ pub enum Offered {
 
 impl Queue {
     /// Creates a queue that holds up to `limit`. An empty queue accepts one message of any size.
-    #[must_use]
     pub fn new(limit: Weight) -> Self {
         // A replay raises the limit by its pages, which must not overflow.
         let [messages, bytes] = [limit.messages, limit.bytes].map(|it| it.min(usize::MAX / 2));
@@ -227,7 +226,6 @@ impl Queue {
     }
 
     /// Whether no message up to `ends` remains to be read from the logs. The tails must have passed these positions.
-    #[must_use]
     pub fn has_read(&self, ends: &[(PartitionId, Position)]) -> bool {
         let lanes = self.lanes.as_ref();
         lanes.is_none_or(|lanes| lanes.are_past(ends, |_| Position(u64::MAX)))
@@ -259,7 +257,6 @@ impl Queue {
     }
 
     /// The QoS 2 assignments that the client may have received.
-    #[must_use]
     pub fn sent_shared(&self) -> Vec<AssignmentId> {
         self.shared
             .as_deref()
@@ -267,7 +264,6 @@ impl Queue {
     }
 
     /// The client's progress with the messages of its share groups.
-    #[must_use]
     pub fn share_progress(&self) -> ShareProgress {
         self.shared
             .as_deref()
@@ -276,14 +272,12 @@ impl Queue {
     }
 
     /// The QoS 2 assignments that are done but not yet [settled](Self::settle_shared).
-    #[must_use]
     pub fn unsettled_shared(&self) -> Vec<AssignmentId> {
         let shared = self.shared.as_deref();
         shared.map_or_else(Vec::new, Assignments::unsettled)
     }
 
     /// Whether an earlier connection sent this assignment, and this one has [settled](Self::settle_shared) it.
-    #[must_use]
     pub fn is_settled_shared(&self, id: AssignmentId) -> bool {
         self.shared.as_ref().is_some_and(|it| it.is_settled(id))
     }
@@ -296,7 +290,6 @@ impl Queue {
     }
 
     /// The weight of the messages in memory. A read from the log may push it above the limit.
-    #[must_use]
     pub const fn held(&self) -> Weight {
         self.held
     }

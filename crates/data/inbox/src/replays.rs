@@ -123,7 +123,6 @@ struct Step {
 impl Inbox {
     /// Whether live messages must pass [`sift`](Self::sift) before they are delivered.
     #[inline]
-    #[must_use]
     pub fn is_sifting(&self) -> bool {
         self.replays.as_ref().is_some_and(|it| it.is_sifting)
     }
@@ -135,7 +134,6 @@ impl Inbox {
     }
 
     /// Whether the subscription to `filter` was last replayed from this starting point.
-    #[must_use]
     pub fn has_replayed(&self, filter: &TopicFilter, start: &Text) -> bool {
         let all = self.replays.iter().flat_map(|it| it.all.values());
         let mut known = all.filter(|it| !it.is_repeatable).map(|it| &it.replay);
@@ -143,7 +141,6 @@ impl Inbox {
     }
 
     /// Returns the replay of `filter` with only its unfinished cursors, as they were before the open step.
-    #[must_use]
     pub fn rest_of_replay(&self, filter: &TopicFilter) -> Option<Replay> {
         let mut rest = self.replays().find(|it| it.filter == *filter)?.clone();
         for (number, cursor) in &self.replays.as_ref()?.step.began {

@@ -59,7 +59,6 @@ pub struct SharedRead {
 
 impl SharedRead {
     /// The positions that are wanted, ascending.
-    #[must_use]
     pub fn positions(&self) -> Vec<Position> {
         let mut positions: Vec<_> = self.deferred.iter().map(Deferred::position).collect();
         // Two groups may have assigned the same message.

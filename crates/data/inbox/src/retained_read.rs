@@ -106,7 +106,6 @@ impl RetainedRead {
     }
 
     /// The scans that are left, so that each partition can test all its filters at once.
-    #[must_use]
     pub fn by_partition(&self) -> BTreeMap<PartitionId, PartitionScans<'_>> {
         let mut all = BTreeMap::<_, PartitionScans<'_>>::new();
         for scan in &self.scans {
@@ -199,25 +198,21 @@ impl RetainedRead {
 
     /// In each partition, the newest message that it has found from after the SUBSCRIBE. The client
     /// may get such a value only as a live message.
-    #[must_use]
     pub fn replaced(&self) -> &[(PartitionId, Position)] {
         &self.replaced
     }
 
     /// The size of the messages that it has found.
-    #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Whether it has found any message.
-    #[must_use]
     pub const fn has_found(&self) -> bool {
         !self.deliveries.is_empty()
     }
 
     /// Whether there is nothing to deliver, to read, or to store afterwards.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         !self.has_found() && self.scans.is_empty() && self.pending.is_empty()
     }

@@ -150,7 +150,6 @@ impl Inbox {
     }
 
     /// The binding to store before a QoS 2 delivery is sent under this packet id; `None` if the message is in no log.
-    #[must_use]
     pub fn binding(packet_id: PacketId, token: Token) -> Option<Binding> {
         let origin = Origin::from(token);
         let (partition, position) = origin.place();
@@ -165,7 +164,6 @@ impl Inbox {
 
     /// The inflight messages to store with an UNSUBSCRIBE: the QoS 1 messages that only their subscription would redeliver. QoS 2 messages are
     /// already bound, and assignments return to their group.
-    #[must_use]
     pub fn unbound(session: &Session) -> Vec<Inflight> {
         let sent = session.inflight().filter(|it| it.qos == QoS::AtLeastOnce);
         let of_log = sent.filter(|it| matches!(it.token.into(), Origin::Log(..)));
@@ -181,7 +179,6 @@ pub struct Resends {
 
 impl Resends {
     /// The size of the messages.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.found.values().map(|it| it.message.bytes()).sum()
     }
@@ -199,7 +196,6 @@ impl Resends {
     }
 
     /// The positions of the messages that were not found so far, ascending, if their origin `is_wanted`.
-    #[must_use]
     pub fn missing(
         &self,
         stored: &StoredSession,

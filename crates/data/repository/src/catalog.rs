@@ -58,7 +58,6 @@ pub struct Unidentified {
 
 impl Catalog {
     /// Reads the evidence for each backup. A failed read makes that backup unidentified.
-    #[must_use]
     pub fn read(listing: &Listing<'_>, identities: &Identities, now: Timestamp) -> Self {
         let identify = |&name: &Name| {
             from_sidecar(listing, name).or_else(|of_sidecar| {
@@ -102,7 +101,6 @@ impl Catalog {
     }
 
     /// The backups of a cluster, oldest first.
-    #[must_use]
     pub fn of(&self, cluster: ClusterId) -> &[Entry] {
         self.clusters.get(&cluster).map_or(&[], Vec::as_slice)
     }
@@ -113,14 +111,12 @@ impl Catalog {
     }
 
     /// The others, in the order of their names.
-    #[must_use]
     pub fn unidentified(&self) -> &[Unidentified] {
         &self.unidentified
     }
 
     /// Two backups of a cluster, of which the second began later, but ends earlier in a log. The cluster's data was then rolled back between
     /// them, or its clock was wrong.
-    #[must_use]
     pub fn disorder(&self, cluster: ClusterId) -> Option<[&Entry; 2]> {
         let mut dated = Vec::from_iter(self.of(cluster).iter().filter(|it| !it.is_misdated));
         dated.sort_by_key(|it| it.recency());
@@ -139,7 +135,6 @@ impl Unidentified {
 
 impl Entry {
     /// When it began, by the cluster's clock.
-    #[must_use]
     pub fn started(&self) -> Timestamp {
         let started_ms = i64::try_from(self.started_ms).unwrap_or(i64::MAX);
         Timestamp::from_millisecond(started_ms).unwrap_or(Timestamp::MAX)

@@ -32,7 +32,6 @@ pub struct Wanted<'a> {
 
 impl Catalog {
     /// The chains of a cluster, oldest first.
-    #[must_use]
     pub fn chains(&self, cluster: ClusterId) -> Vec<StoredChain<'_>> {
         let entries = self.of(cluster);
         let names: BTreeSet<_> = entries.iter().map(|it| it.name).collect();
@@ -108,7 +107,6 @@ impl Catalog {
 
     /// The chains of `cluster` after whose end `keep` complete chains of that cluster have begun, which have history if they have. The chain of
     /// `written` is never among them, and neither is one that an unidentified backup may continue.
-    #[must_use]
     pub fn obsolete(
         &self,
         cluster: ClusterId,
@@ -144,7 +142,6 @@ impl Catalog {
 
 impl StoredChain<'_> {
     /// Whether it begins with a full backup, and all its files are known to be complete.
-    #[must_use]
     pub fn is_complete(&self) -> bool {
         let first = self.links[0];
         first.base.is_none()
@@ -153,13 +150,11 @@ impl StoredChain<'_> {
     }
 
     /// Whether a backup is one of its links.
-    #[must_use]
     pub fn has(&self, name: Name) -> bool {
         self.links.iter().any(|it| it.name == name)
     }
 
     /// Its links that are among `names` or continue one of them, newest first.
-    #[must_use]
     pub fn depending_on(&self, names: &[Name]) -> Vec<Name> {
         let (mut gone, mut found) = (BTreeSet::from_iter(names.iter().copied()), Vec::new());
         for link in &self.links {

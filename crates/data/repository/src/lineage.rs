@@ -27,7 +27,6 @@ pub enum NoChoice {
 
 impl Catalog {
     /// The clusters that have backups, in the order in which restores have made them.
-    #[must_use]
     pub fn clusters(&self) -> Vec<ClusterId> {
         let mut clusters = Vec::from_iter(self.clusters.keys().copied());
         clusters.sort_by_cached_key(|it| self.began_ms(*it));
@@ -70,7 +69,6 @@ impl Catalog {
     }
 
     /// A cluster, and then those that have succeeded it one after the other.
-    #[must_use]
     pub fn line(&self, first: ClusterId) -> Vec<ClusterId> {
         let mut line = vec![first];
         for next in self.clusters() {
@@ -82,7 +80,6 @@ impl Catalog {
     }
 
     /// The related clusters that were made after `own`, and whose erasures do not apply if the operator means the cluster `meant`.
-    #[must_use]
     pub fn copies(&self, own: ClusterId, meant: ClusterId) -> Vec<ClusterId> {
         let (line, mut copies) = (self.line(meant), self.clusters());
         copies.retain(|it| {
@@ -93,7 +90,6 @@ impl Catalog {
 
     /// The backups after `chosen` of its own cluster, and those of each cluster in the [line](Self::line) of `meant`. Each list has the newest
     /// first. After a rollback, a cluster has two lists, since the backups on either side of it have different erasures.
-    #[must_use]
     pub fn later(&self, chosen: &Entry, meant: ClusterId) -> Vec<Vec<Name>> {
         let (mut others, mut lists) = (self.line(meant), Vec::new());
         others.retain(|it| *it != chosen.cluster);

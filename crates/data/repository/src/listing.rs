@@ -55,13 +55,11 @@ impl<'a> Listing<'a> {
     }
 
     /// The backups, in the order of their names.
-    #[must_use]
     pub fn backups(&self) -> &[Name] {
         &self.backups
     }
 
     /// The backups of which there are only parts. A job is writing them, or was killed.
-    #[must_use]
     pub fn unfinished(&self) -> Vec<Name> {
         let is_known = |name: &Name| {
             [*name, name.twin()]
@@ -82,7 +80,6 @@ impl<'a> Listing<'a> {
     }
 
     /// Whether the file of a backup is there, encrypted or not.
-    #[must_use]
     pub fn has(&self, name: Name) -> bool {
         [name, name.twin()]
             .iter()
@@ -90,13 +87,11 @@ impl<'a> Listing<'a> {
     }
 
     /// Whether any backup has a sidecar.
-    #[must_use]
     pub fn has_sidecars(&self) -> bool {
         (self.backups.iter()).any(|it| self.size(&sidecar_of(*it)).is_some())
     }
 
     /// The time in the name of a new backup: the first second from `now` on that no name has.
-    #[must_use]
     pub fn next_time(&self, now: Timestamp) -> Timestamp {
         let skip = |time: Timestamp, it: &Name| match it.time == time {
             true => time + SignedDuration::from_secs(1),
@@ -131,7 +126,6 @@ impl<'a> Listing<'a> {
     }
 
     /// The size of a file; `None` if it is missing.
-    #[must_use]
     pub fn size(&self, file: &str) -> Option<u64> {
         self.sizes.get(file).copied()
     }
@@ -145,7 +139,6 @@ const fn plain(name: Name) -> Name {
 }
 
 /// Whether a time lies in the future, so that the clock that gave it or this machine's is wrong.
-#[must_use]
 pub fn is_misdated(time: Timestamp, now: Timestamp) -> bool {
     time.duration_since(now) > AHEAD_MAX
 }

@@ -29,7 +29,6 @@ pub trait Upload: Write {
 
 impl Location {
     /// Whether an argument is meant as `s3://BUCKET/PREFIX`.
-    #[must_use]
     pub fn is_url(path: &Path) -> bool {
         path.as_os_str()
             .as_encoded_bytes()
@@ -49,7 +48,6 @@ impl Location {
     }
 
     /// The path or URL of a file.
-    #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
         match &self.0 {
             Place::Directory(directory) => directory.join(name),
@@ -130,7 +128,6 @@ impl Location {
     }
 
     /// Whether the place is known to keep this file after its removal, as a bucket with versioning does.
-    #[must_use]
     pub fn keeps_versions(&self, name: &str) -> bool {
         matches!(&self.0, Place::Bucket(bucket) if bucket.has_version(name))
     }

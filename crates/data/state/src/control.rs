@@ -122,7 +122,6 @@ impl Default for ControlState {
 
 impl ControlState {
     /// The history rules.
-    #[must_use]
     pub const fn history(&self) -> &HistoryRules {
         &self.history
     }
@@ -140,69 +139,58 @@ impl ControlState {
     }
 
     /// The sinks, with their secrets.
-    #[must_use]
     pub const fn sinks(&self) -> &Sinks {
         &self.sinks
     }
 
     /// The cluster, once it is formed.
-    #[must_use]
     pub const fn cluster(&self) -> Option<ClusterId> {
         self.cluster
     }
 
     /// The settings that were fixed when the cluster formed, and the direct filters.
-    #[must_use]
     pub const fn settings(&self) -> &Settings {
         &self.settings
     }
 
     /// Members by id, those that are down included.
-    #[must_use]
     pub const fn members(&self) -> &BTreeMap<NodeId, Member> {
         &self.members
     }
 
     /// Whether a node was removed or replaced, and so can never join again.
-    #[must_use]
     pub fn is_former(&self, node: NodeId) -> bool {
         self.former.contains(&node)
     }
 
     /// Replicas of each placed partition, the preferred leader first.
-    #[must_use]
     pub const fn placement(&self) -> &BTreeMap<PartitionId, Vec<NodeId>> {
         &self.placement
     }
 
     /// The nodes that may bootstrap each partition's Raft group, the preferred one first: its initial replicas, until it has had a leader. No other
     /// node may do so, nor one that returns later without its data.
-    #[must_use]
     pub const fn founders(&self) -> &BTreeMap<PartitionId, Vec<NodeId>> {
         &self.founders
     }
 
     /// The nodes that have an online subscriber, by filter. Plain routes outlive their incarnation until they are withdrawn.
-    #[must_use]
     pub const fn routes(&self) -> &RouteTable<NodeId> {
         &self.routes
     }
 
     /// Users, ACL rules and bans.
-    #[must_use]
     pub const fn access(&self) -> &Tables {
         &self.access
     }
 
     /// Whether a user has ever had a topic membership. Until then, a CONNECT does not look for any.
-    #[must_use]
     pub const fn uses_topic_memberships(&self) -> bool {
         self.uses_topic_memberships
     }
 
     /// Whether an incarnation is known to have ended: it was marked down, a newer one has announced itself, or its node was removed. An incarnation
     /// that this state does not know yet has not ended.
-    #[must_use]
     pub fn has_ended(&self, id: NodeIncarnation) -> bool {
         self.members.get(&id.node).map_or_else(
             || self.former.contains(&id.node),
@@ -237,7 +225,6 @@ impl ControlState {
     /// Why `member` must not join in place of `replaces`: the cluster is full, or the member to be replaced is back.
     ///
     /// The proposer checks this. From data format 4 on, `apply` checks it again, which closes the race with other commands.
-    #[must_use]
     pub fn join_refusal(&self, member: &Member, replaces: Option<NodeId>) -> Option<String> {
         match replaces.and_then(|old| self.members.get(&old)) {
             Some(old)

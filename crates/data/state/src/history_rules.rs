@@ -80,7 +80,6 @@ impl HistoryRule {
     pub const CHAT_EDIT_WINDOW_S: u64 = 48 * 3600;
 
     /// The largest quota with which one user can fill at most a quarter of a partition's budget.
-    #[must_use]
     pub fn safe_quota(&self, partitions: u16) -> u64 {
         // The period can begin just before a quota is renewed.
         let days = self.retention_s.div_ceil(86_400) + 1;
@@ -88,7 +87,6 @@ impl HistoryRule {
     }
 
     /// The quota of chats that name none. It is enough for a person, even if that is not safe.
-    #[must_use]
     pub fn chat_quota(&self, partitions: u16) -> u64 {
         (self.safe_quota(partitions) >> 10 << 10).clamp(256 << 10, 4 << 20)
     }
@@ -111,7 +109,6 @@ impl HistoryRule {
     }
 
     /// The change that sets this rule's limits.
-    #[must_use]
     pub fn to_change(&self, now_ms: u64) -> HistoryChange {
         HistoryChange::Set {
             filter: self.filter.as_str().to_owned(),

@@ -26,19 +26,16 @@ pub struct ClusterId(pub u128);
 
 impl ClusterId {
     /// The name by which bridges know the cluster: the first half of its id. Any client can ask for it, so it is not the whole id.
-    #[must_use]
     pub fn bridge_name(self) -> String {
         format!("{:016x}", self.0 >> 64)
     }
 
     /// Whether the clusters are the same, or descend from the same one by restores. Their positions are comparable then.
-    #[must_use]
     pub const fn is_related_to(self, other: Self) -> bool {
         (self.0 ^ other.0) & magpie_codec::ClusterMark::MASK == 0
     }
 
     /// The reverse of its `Display`.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         u128::from_str_radix(text, 16)
             .ok()
@@ -92,7 +89,6 @@ const OUTBOX_NODES: u64 = u64::MAX << 16;
 
 impl NodeIncarnation {
     /// The pseudo-node that identifies the stream of a partition's outbox. It never ends, and cannot be fenced.
-    #[must_use]
     pub const fn outbox(source: PartitionId) -> Self {
         Self {
             node: NodeId(OUTBOX_NODES | source.0 as u64),
@@ -104,7 +100,6 @@ impl NodeIncarnation {
     }
 
     /// Whether this identifies a partition's outbox rather than a node.
-    #[must_use]
     pub const fn is_outbox(self) -> bool {
         self.node.0 >= OUTBOX_NODES && self.incarnation.counter == 1 && self.incarnation.nonce == 0
     }
@@ -144,13 +139,11 @@ pub struct Epoch(pub u64);
 
 impl Epoch {
     /// Identifies record `ordinal` (below [`RECORDS_PER_BATCH_MAX`](crate::RECORDS_PER_BATCH_MAX)) of the entry at `index` (below 2^48).
-    #[must_use]
     pub const fn at(index: u64, ordinal: u32) -> Self {
         Self(index << 16 | (ordinal & 0xffff) as u64)
     }
 
     /// Log index of the attach.
-    #[must_use]
     pub const fn index(self) -> u64 {
         self.0 >> 16
     }
@@ -167,25 +160,21 @@ impl Position {
     pub const START: Self = Self(0);
 
     /// Identifies record `ordinal` (below [`RECORDS_PER_BATCH_MAX`](crate::RECORDS_PER_BATCH_MAX)) of the entry at `index` (below 2^48).
-    #[must_use]
     pub const fn at(index: u64, ordinal: u32) -> Self {
         Self(index << 16 | (ordinal & 0xffff) as u64)
     }
 
     /// The last possible position in the entry at `index`.
-    #[must_use]
     pub const fn end_of(index: u64) -> Self {
         Self::at(index, 0xffff)
     }
 
     /// Log index of the entry.
-    #[must_use]
     pub const fn index(self) -> u64 {
         self.0 >> 16
     }
 
     /// Ordinal (0-based) of the record in its entry.
-    #[must_use]
     pub const fn ordinal(self) -> u32 {
         (self.0 & 0xffff) as u32
     }
@@ -214,7 +203,6 @@ pub struct JoinId(pub Position);
 ///
 /// # Panics
 /// If `partitions` is 0.
-#[must_use]
 pub fn partition_of(key: &str, partitions: u16) -> PartitionId {
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
     for byte in key.as_bytes() {

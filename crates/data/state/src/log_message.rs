@@ -27,7 +27,6 @@ pub struct LogMessage {
 
 impl LogMessage {
     /// When the Message Expiry Interval ends, in Unix milliseconds; `None` if the message has none.
-    #[must_use]
     pub fn expires_ms(&self) -> Option<u64> {
         let seconds = self.message.expiry_interval_s()?;
         Some(self.published_ms.saturating_add(u64::from(seconds) * 1000))
@@ -35,7 +34,6 @@ impl LogMessage {
 
     /// Converts a publish record from a partition's log or from its retained messages.
     #[inline]
-    #[must_use]
     pub fn new(partition: PartitionId, position: Position, publish: Publish) -> Self {
         let Publish {
             client,

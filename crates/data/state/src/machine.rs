@@ -33,7 +33,6 @@ pub enum RowValue {
 
 impl RowValue {
     /// The value, unless it is in the log. Shared bytes are copied.
-    #[must_use]
     pub fn bytes(self) -> Option<Vec<u8>> {
         match self {
             Self::Bytes(bytes) => Some(bytes.into()),
@@ -92,13 +91,11 @@ pub struct RecordSummary {
 
 impl RecordTable {
     /// The key of the record at `position`.
-    #[must_use]
     pub fn key(self, position: Position) -> Vec<u8> {
         [&[self.prefix], &position.0.to_be_bytes()[..]].concat()
     }
 
     /// The position in a key of this table; `None` for any other key.
-    #[must_use]
     pub fn position(self, key: &[u8]) -> Option<Position> {
         let position = key.strip_prefix(&[self.prefix])?.try_into().ok()?;
         Some(Position(u64::from_be_bytes(position)))
@@ -126,7 +123,6 @@ pub trait StateMachine: Default + Send + Sync + 'static {
 
     /// The decoding error, if the answer reports one. The replica must then stop, because skipping the command would make it diverge from the others
     /// unnoticed.
-    #[must_use]
     fn unreadable(answer: &Self::Answer) -> Option<crate::DecodeError> {
         let _ = answer;
         None
@@ -185,7 +181,6 @@ pub trait StateMachine: Default + Send + Sync + 'static {
     }
 
     /// The data format that an encoded command needs. A group refuses to propose a command that the cluster cannot read yet.
-    #[must_use]
     fn version_of(_command: &Bytes) -> crate::Version {
         crate::Version::FIRST
     }
@@ -207,7 +202,6 @@ pub trait StateMachine: Default + Send + Sync + 'static {
     }
 
     /// Extracts a record from a command, as the value of a [`Logged`](RowValue::Logged) row. Returns `None` if there is no such record.
-    #[must_use]
     fn extract(command: &Bytes, ordinal: u32) -> Option<Bytes> {
         let _ = (command, ordinal);
         None

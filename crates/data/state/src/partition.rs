@@ -147,80 +147,67 @@ pub struct PartitionState {
 
 impl PartitionState {
     /// The sessions of this partition's client ids.
-    #[must_use]
     pub const fn sessions(&self) -> &Sessions {
         &self.sessions
     }
 
     /// The topic memberships of this partition's users.
-    #[must_use]
     pub const fn memberships(&self) -> &TopicMemberships {
         &self.topic_memberships
     }
 
     /// The share groups, with their members and assignments.
-    #[must_use]
     pub const fn share_groups(&self) -> &ShareGroups {
         &self.share_groups
     }
 
     /// The retained messages of this partition's topics.
-    #[must_use]
     pub const fn retained(&self) -> &RetainedMessages {
         &self.retained
     }
 
     /// The scheduled messages that are not published yet.
-    #[must_use]
     pub const fn schedule(&self) -> &Schedule {
         &self.scheduled
     }
 
     /// The messages that are still needed after the log was [trimmed](Self::trimmed).
-    #[must_use]
     pub const fn kept(&self) -> &Kept {
         &self.kept
     }
 
     /// The records that are queued for other partitions.
-    #[must_use]
     pub const fn outbox(&self) -> &Outbox {
         &self.outbox
     }
 
     /// The history rules that are in force here.
-    #[must_use]
     pub const fn history(&self) -> &HistoryState {
         &self.history
     }
 
     /// The sinks that are in force here.
-    #[must_use]
     pub const fn sinks(&self) -> &Sinks {
         &self.sinks
     }
 
     /// The erasures that some replica has not completed.
-    #[must_use]
     pub const fn pending_erasures(&self) -> &PendingErasures {
         &self.erasures
     }
 
     /// The index of the pending erasures, by which every reader of the log, the kept rows or the
     /// history files must filter.
-    #[must_use]
     pub const fn erasures(&self) -> &Erasures {
         self.erasures.index()
     }
 
     /// The record of the completed erasures.
-    #[must_use]
     pub const fn erasure_record(&self) -> &ErasureRecord {
         &self.erasure_record
     }
 
     /// The queries for push events.
-    #[must_use]
     pub const fn recipients(&self) -> Recipients<'_> {
         Recipients {
             sessions: &self.sessions,
@@ -229,13 +216,11 @@ impl PartitionState {
     }
 
     /// The records that a reader of the log must skip in the applied entry `index`.
-    #[must_use]
     pub fn skip(&self, index: u64) -> Skip<'_> {
         self.skipped.at(index)
     }
 
     /// The first log index that may be read. Below it, the state has [forgotten](PartitionCommand::ForgetSkipped) which records to skip.
-    #[must_use]
     pub const fn readable_from(&self) -> u64 {
         self.skipped.from()
     }
@@ -251,7 +236,6 @@ impl PartitionState {
     }
 
     /// Whether any client is still attached through this node incarnation.
-    #[must_use]
     pub fn holds_connections(&self, stream: NodeIncarnation) -> bool {
         self.sessions
             .cohorts
@@ -260,44 +244,37 @@ impl PartitionState {
     }
 
     /// This partition's id and the number of partitions, once [configured](PartitionCommand::Configure).
-    #[must_use]
     pub const fn configured(&self) -> Option<(PartitionId, u16)> {
         self.outbox.configured()
     }
 
     /// The limits that a leader last committed.
-    #[must_use]
     pub const fn limits(&self) -> PartitionLimits {
         self.limits
     }
 
     /// The data format of this partition. It alone decides how `apply` treats a record and how rows are written. If the binary's version
     /// did, replicas would diverge during an upgrade.
-    #[must_use]
     pub const fn version(&self) -> Version {
         self.version
     }
 
     /// The index up to which the log is no longer read. Messages up to there that are still needed are [kept](Self::kept).
-    #[must_use]
     pub const fn trimmed(&self) -> u64 {
         self.kept.trimmed()
     }
 
     /// The Packet Identifiers of the client's inbound QoS 2 messages in this partition that still await PUBREL.
-    #[must_use]
     pub fn unreleased(&self, client: &ClientId) -> Vec<PacketId> {
         self.received.unreleased(client)
     }
 
     /// The number of idempotency keys that are stored to detect duplicates.
-    #[must_use]
     pub fn key_count(&self) -> usize {
         self.keys.len()
     }
 
     /// The number of idempotency keys that count against the limit.
-    #[must_use]
     pub fn limited_key_count(&self) -> usize {
         self.keys.own_len()
     }

@@ -357,7 +357,6 @@ pub enum Record {
 
 impl Record {
     /// The message that the record publishes, at once or after a check.
-    #[must_use]
     pub fn publish(&self) -> Option<&Publish> {
         match self {
             Self::Publish(publish) => Some(publish),
@@ -367,7 +366,6 @@ impl Record {
     }
 
     /// Whether the partition must decode the record to apply it. If so, its batch [has control](crate::partition::Append::has_control).
-    #[must_use]
     pub fn must_read(&self) -> bool {
         match self {
             Self::Publish(publish) => publish.head().must_read(&publish.message),

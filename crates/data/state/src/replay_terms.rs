@@ -69,7 +69,6 @@ impl ReplayTerms {
     }
 
     /// Whether the replay may deliver a message.
-    #[must_use]
     pub fn allow(&self, position: Position, published_ms: u64) -> bool {
         self.readable()
             .any(|it| position > it.above && (it.from_ms..it.until_ms).contains(&published_ms))
@@ -109,7 +108,6 @@ impl ReplayWindow {
     }
 
     /// Whether the window is empty, or inside one of `others`.
-    #[must_use]
     pub fn is_within(self, others: &[Self]) -> bool {
         self.from_ms >= self.until_ms || others.iter().any(|it| it.intersect(self) == self)
     }

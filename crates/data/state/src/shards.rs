@@ -25,7 +25,6 @@ impl Shard {
     pub const COUNT: u32 = 16;
 
     /// The shard for a hash.
-    #[must_use]
     pub const fn of(hash: u32) -> Self {
         Self(hash % Self::COUNT)
     }
@@ -36,7 +35,6 @@ impl Shard {
     }
 
     /// Its number, which is below [`COUNT`](Self::COUNT).
-    #[must_use]
     pub const fn number(self) -> u32 {
         self.0
     }

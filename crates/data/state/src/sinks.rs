@@ -122,19 +122,16 @@ pub enum SinkChange {
 
 impl Sinks {
     /// Looks up a sink by its name.
-    #[must_use]
     pub fn named(&self, name: &str) -> Option<&Sink> {
         self.sinks.iter().find(|sink| sink.name == name)
     }
 
     /// Looks up a sink by its id.
-    #[must_use]
     pub fn with_id(&self, id: u64) -> Option<&Sink> {
         self.sinks.iter().find(|sink| sink.id == id)
     }
 
     /// The part that partitions copy.
-    #[must_use]
     pub fn rules(&self) -> SinkRules {
         let rule_of = |sink: &Sink| SinkRule {
             id: sink.id,

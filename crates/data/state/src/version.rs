@@ -45,7 +45,6 @@ impl Version {
     pub const FLOOR_RELEASE: &str = "0.8.0";
 
     /// The error with which a cluster of this format refuses a node that reads only formats up to `newest`.
-    #[must_use]
     pub fn refuses(&self, newest: Self) -> String {
         format!(
             "this cluster writes data format {self}, and the node's version of magpie knows only up to {newest}: start a newer one there"
@@ -53,7 +52,6 @@ impl Version {
     }
 
     /// Whether this is the first format, whose number is not stored.
-    #[must_use]
     pub fn is_first(&self) -> bool {
         *self == Self::FIRST
     }

@@ -138,13 +138,11 @@ impl DataDir {
     }
 
     /// The directory itself.
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
     /// Where the node-wide log lives.
-    #[must_use]
     pub fn log_dir(&self) -> PathBuf {
         self.path.join("log")
     }
@@ -191,19 +189,16 @@ impl DataDir {
     }
 
     /// Whether the key-value store has any file.
-    #[must_use]
     pub fn has_store(&self) -> bool {
         std::fs::read_dir(self.db_dir()).is_ok_and(|mut files| files.next().is_some())
     }
 
     /// Where the key-value store lives.
-    #[must_use]
     pub fn db_dir(&self) -> PathBuf {
         self.path.join("db")
     }
 
     /// Where the payload files live.
-    #[must_use]
     pub fn payload_dir(&self) -> PathBuf {
         self.path.join("payloads")
     }

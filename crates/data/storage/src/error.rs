@@ -170,7 +170,6 @@ impl Error {
     }
 
     /// Whether stored data is damaged, so that trying again cannot help.
-    #[must_use]
     pub const fn is_damage(&self) -> bool {
         matches!(
             self,
@@ -183,7 +182,6 @@ impl Error {
     }
 
     /// Whether the system was short of room on the disk or of file descriptors, which passes when others give some back.
-    #[must_use]
     pub fn is_shortage(&self) -> bool {
         match self {
             Self::Io { source, .. } => is_out_of_space(source) || is_out_of_descriptors(source),

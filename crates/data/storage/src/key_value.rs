@@ -140,13 +140,11 @@ impl Batch {
     }
 
     /// How many changes there are.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.changes.len()
     }
 
     /// Whether there are no changes.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.changes.is_empty()
     }

@@ -105,7 +105,6 @@ impl Default for Options {
 
 impl Options {
     /// The longest payload of an entry, vote or purge note. A record must fit into an empty segment.
-    #[must_use]
     pub fn payload_bytes_max(&self) -> usize {
         let room = self.segment_bytes.saturating_sub(segment::DATA_START) as usize;
         room.saturating_sub(2 * record::HEADER_BYTES + record::ALIGN)
@@ -400,7 +399,6 @@ impl Log {
     }
 
     /// The ids of all groups in the log, ascending.
-    #[must_use]
     pub fn groups(&self) -> Vec<GroupId> {
         let groups = self.shared.groups.read();
         let mut ids: Vec<_> = groups.keys().copied().map(GroupId).collect();
@@ -409,39 +407,33 @@ impl Log {
     }
 
     /// The newest vote, durable or not.
-    #[must_use]
     pub fn vote(&self, group: GroupId) -> Option<Bytes> {
         self.shared.group(group)?.lock().vote.value.clone()
     }
 
     /// The value last passed to [`save_committed`](Self::save_committed), durable or not.
-    #[must_use]
     pub fn committed(&self, group: GroupId) -> Option<Bytes> {
         self.shared.group(group)?.lock().committed.value.clone()
     }
 
     /// The group's latest purge, durable or not.
-    #[must_use]
     pub fn purged(&self, group: GroupId) -> Option<Purged> {
         self.shared.group(group)?.lock().purged.value.clone()
     }
 
     /// Index and term of the last entry, durable or not, or of the last purged one if there are no
     /// entries.
-    #[must_use]
     pub fn last(&self, group: GroupId) -> Option<(u64, u64)> {
         self.shared.group(group)?.lock().last()
     }
 
     /// The index below which all entries of the group are durable.
-    #[must_use]
     pub fn durable_next(&self, group: GroupId) -> u64 {
         let cell = self.shared.group(group);
         cell.map_or(0, |cell| cell.lock().durable_next())
     }
 
     /// The indexes of the group's entries, durable or not.
-    #[must_use]
     pub fn range(&self, group: GroupId) -> std::ops::Range<u64> {
         self.shared.group(group).map_or(0..0, |cell| {
             let state = cell.lock();
@@ -450,7 +442,6 @@ impl Log {
     }
 
     /// The term of an entry, from memory.
-    #[must_use]
     pub fn term(&self, group: GroupId, index: u64) -> Option<u64> {
         let cell = self.shared.group(group)?;
         let state = cell.lock();
@@ -476,7 +467,6 @@ impl Log {
 
     /// Whether [`read`](Self::read) of these entries needs the disk, so that a caller on an async
     /// runtime can move it to a thread that may block.
-    #[must_use]
     pub fn needs_disk(&self, group: GroupId, range: std::ops::Range<u64>) -> bool {
         self.shared.group(group).is_some_and(|cell| {
             let state = cell.lock();
@@ -487,13 +477,11 @@ impl Log {
     }
 
     /// Whether the disk is running out of space.
-    #[must_use]
     pub fn space(&self) -> Space {
         self.shared.free_space.space()
     }
 
     /// The free space of the log's disk.
-    #[must_use]
     pub fn free_space(&self) -> &FreeSpace {
         &self.shared.free_space
     }
@@ -508,19 +496,16 @@ impl Log {
     }
 
     /// The longest payload that is accepted, in bytes.
-    #[must_use]
     pub fn payload_bytes_max(&self) -> usize {
         self.shared.options.payload_bytes_max()
     }
 
     /// The error that stopped the log, if it stopped.
-    #[must_use]
     pub fn stopped(&self) -> Option<Error> {
         self.shared.queue.stopped()
     }
 
     /// The current counters and sizes.
-    #[must_use]
     pub fn metrics(&self) -> Metrics {
         let shared = &self.shared;
         let segments = shared.segments.all();

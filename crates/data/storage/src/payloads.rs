@@ -47,7 +47,6 @@ pub struct Location {
 
 impl Location {
     /// The offset at which the next record begins.
-    #[must_use]
     pub const fn end(self) -> u64 {
         self.offset as u64 + self.stored_bytes()
     }
@@ -128,7 +127,6 @@ impl PayloadDir {
     }
 
     /// Whether the disk can take this many bytes, if need be with the reserve.
-    #[must_use]
     pub fn make_room(&self, bytes: u64) -> bool {
         self.free_bytes() >= bytes || (self.give_reserve() && self.free_bytes() >= bytes)
     }

@@ -91,32 +91,27 @@ impl FreeSpace {
     }
 
     /// Whether the disk is running out of space.
-    #[must_use]
     pub fn space(&self) -> Space {
         self.level().space()
     }
 
     /// Whether messages are refused, or soon will be. Work that frees space should not wait then.
-    #[must_use]
     pub fn is_tight(&self) -> bool {
         self.level() >= Level::Tight
     }
 
     /// Whether there is space for work that passes through the log and shrinks the store. Such work
     /// may borrow the earmark for the rewrite, so this can hold while messages are refused.
-    #[must_use]
     pub fn has_margin(&self) -> bool {
         self.level() <= Level::Earmarked
     }
 
     /// The free bytes at the last measurement; `u64::MAX` if they are unknown.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.0.free_bytes.load(Ordering::Relaxed)
     }
 
     /// The free bytes below which messages are refused now.
-    #[must_use]
     pub fn threshold_bytes(&self) -> u64 {
         self.low_bytes() + self.earmarked(Purpose::Rewrite)
     }

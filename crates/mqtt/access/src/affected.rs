@@ -19,7 +19,6 @@ pub enum Affected<'a> {
 impl Snapshot {
     /// The clients whose permissions may have changed since an older snapshot, apart from
     /// [revoked tokens](Self::revoked_since). Returns `None` if that may be any client.
-    #[must_use]
     pub fn affected_since<'a>(&'a self, older: &'a Self) -> Option<Vec<Affected<'a>>> {
         if self.rules_revision != older.rules_revision {
             return None;

@@ -58,13 +58,11 @@ pub enum Scope {
 
 impl ApiKey {
     /// Makes a secret from random bytes.
-    #[must_use]
     pub fn secret_from(random: &[u8; 32]) -> String {
         format!("{SECRET_PREFIX}{}", URL_SAFE_NO_PAD.encode(random))
     }
 
     /// Whether a credential is meant as the secret of a key, valid or not.
-    #[must_use]
     pub fn is_secret(credential: &[u8]) -> bool {
         credential.starts_with(SECRET_PREFIX.as_bytes())
     }
@@ -84,20 +82,17 @@ impl ApiKey {
     }
 
     /// The SHA-256 of a secret, in Base64.
-    #[must_use]
     pub fn hash_of(secret: &[u8]) -> String {
         URL_SAFE_NO_PAD.encode(Sha256::digest(secret))
     }
 
     /// Whether the key is refused at this Unix time.
-    #[must_use]
     pub fn is_expired(&self, now_ms: u64) -> bool {
         self.expires_ms.is_some_and(|end| end <= now_ms)
     }
 
     /// The remaining time if the key expires soon: within 14 days, and in the last quarter of its lifetime. A key with a lifetime of less than a day is
     /// meant to expire, and never counts.
-    #[must_use]
     pub fn expires_soon_in_ms(&self, now_ms: u64) -> Option<u64> {
         const DAY_MS: u64 = 86_400_000;
         let end_ms = self.expires_ms?;
@@ -120,7 +115,6 @@ impl ApiKey {
     }
 
     /// The first invalid field, and what is wrong with it.
-    #[must_use]
     pub fn problem(&self) -> Option<(&'static str, String)> {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
         // The first character rules out `..`, which is not a path segment, and names that look like flags.
@@ -168,7 +162,6 @@ impl Scope {
     ];
 
     /// Whether this scope may do everything that `other` may.
-    #[must_use]
     pub fn includes(self, other: Self) -> bool {
         self == other
             || matches!(
@@ -178,7 +171,6 @@ impl Scope {
     }
 
     /// The name in the API and on the command line.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Read => "read",

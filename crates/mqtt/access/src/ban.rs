@@ -48,7 +48,6 @@ pub struct Network {
 
 impl Ban {
     /// Whether the ban is still in effect at `now_ms`.
-    #[must_use]
     pub fn holds(&self, now_ms: u64) -> bool {
         self.until_ms.is_none_or(|until| now_ms < until)
     }
@@ -56,7 +55,6 @@ impl Ban {
 
 impl Network {
     /// The network with a prefix length of `bits` that contains `address`. `None` if the address has fewer bits.
-    #[must_use]
     pub fn of(address: IpAddr, bits: u8) -> Option<Self> {
         let address = match address {
             IpAddr::V4(v4) => {
@@ -72,13 +70,11 @@ impl Network {
     }
 
     /// The prefix length in bits.
-    #[must_use]
     pub const fn bits(&self) -> u8 {
         self.bits
     }
 
     /// Whether these are IPv4 addresses.
-    #[must_use]
     pub const fn is_v4(&self) -> bool {
         self.address.is_ipv4()
     }

@@ -37,13 +37,11 @@ impl Limits {
     };
 
     /// Whether no limit is overridden.
-    #[must_use]
     pub fn are_usual(&self) -> bool {
         *self == Self::default()
     }
 
     /// The name of an invalid field and a description of the problem, if there is one.
-    #[must_use]
     pub fn problem(&self) -> Option<(&'static str, &'static str)> {
         let size = self.max_packet_size.filter(|size| *size > 0);
         let is_wrong = size.is_some_and(|size| !PACKET_SIZES.contains(&size));
@@ -54,7 +52,6 @@ impl Limits {
     }
 
     /// The largest packet in bytes. `usual` is the configured value.
-    #[must_use]
     pub fn packet_bytes_max(&self, usual: u32) -> u32 {
         match self.max_packet_size {
             None => usual,

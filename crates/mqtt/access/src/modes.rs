@@ -15,19 +15,16 @@ impl Modes {
     pub const ALL: Self = Self(0b111_111);
 
     /// This QoS, retained or not.
-    #[must_use]
     pub const fn with_qos(qos: QoS) -> Self {
         Self(0b001_001 << qos as u8)
     }
 
     /// Every QoS, with this RETAIN flag.
-    #[must_use]
     pub const fn with_retain(retain: bool) -> Self {
         Self(if retain { 0b111_000 } else { 0b000_111 })
     }
 
     /// Whether the pair is in the set.
-    #[must_use]
     pub const fn contains(self, qos: QoS, retain: bool) -> bool {
         self.0 & Self::with_qos(qos).0 & Self::with_retain(retain).0 != 0
     }

@@ -98,7 +98,6 @@ impl OwnRules {
 
 impl OwnRule {
     /// A rule without conditions.
-    #[must_use]
     pub const fn new(effect: Effect, action: Action, pattern: Pattern) -> Self {
         Self {
             effect,

@@ -94,7 +94,6 @@ impl PasswordHash {
     }
 
     /// Whether this is not argon2id, and should be [renewed](Self::renewed) at the next login.
-    #[must_use]
     pub fn is_foreign(&self) -> bool {
         !self.0.starts_with(OURS)
     }
@@ -118,7 +117,6 @@ impl PasswordHash {
     }
 
     /// A fingerprint that changes with the password, but not when the hash is [renewed](Self::renewed).
-    #[must_use]
     pub fn mark(&self) -> [u8; 8] {
         let params = argon2::PasswordHash::new(&self.0).and_then(|it| Params::try_from(&it));
         let before = params.ok().and_then(|it| it.keyid().try_into().ok());
@@ -154,7 +152,6 @@ impl PasswordHash {
     }
 
     /// The memory that a verification takes; 0 unless the hash is argon2id.
-    #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         let mut fields = self.0.split(['$', ',']);
         let kib = fields.find_map(|it| it.strip_prefix("m=")?.parse::<u32>().ok());
@@ -162,7 +159,6 @@ impl PasswordHash {
     }
 
     /// The PHC text. A secret: it goes into the replicated state and nowhere else.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -61,7 +61,6 @@ pub enum PatternError {
 
 impl Pattern {
     /// The pattern as the operator wrote it.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.text
     }
@@ -75,7 +74,6 @@ impl Pattern {
     }
 
     /// The text with the subject's names filled in. `None` if the subject lacks a name, or if a name would act as a wildcard.
-    #[must_use]
     pub fn filled(&self, subject: &Subject) -> Option<String> {
         let levels = self
             .text
@@ -88,7 +86,6 @@ impl Pattern {
     }
 
     /// Whether each name that the pattern uses stays within its level, and does not turn it into a `$` topic.
-    #[must_use]
     pub fn is_safe(&self, subject: &Subject) -> bool {
         let mut levels = self.levels.iter().enumerate();
         levels.all(|(at, level)| match level {

@@ -26,20 +26,17 @@ pub struct Policy {
 }
 
 /// Whether a filter, or a topic, is for client events. These need an ACL rule that allows them, even in a cluster without rules.
-#[must_use]
 pub fn needs_a_rule(filter: &str) -> bool {
     filter == "$events" || filter.starts_with("$events/")
 }
 
 impl Policy {
     /// Compiles the tables.
-    #[must_use]
     pub fn new(tables: &Tables) -> Self {
         Self::default().followed_by(tables.snapshot())
     }
 
     /// Returns the policy for newer tables. The rules are recompiled only if they have changed.
-    #[must_use]
     pub fn followed_by(&self, tables: Snapshot) -> Self {
         let is_same = Arc::ptr_eq(&tables.rules, &self.tables.rules)
             || tables.rules_revision == self.tables.rules_revision;
@@ -51,37 +48,31 @@ impl Policy {
     }
 
     /// The tables that were compiled.
-    #[must_use]
     pub const fn tables(&self) -> &Snapshot {
         &self.tables
     }
 
     /// Grows with every change of users, rules or bans.
-    #[must_use]
     pub const fn revision(&self) -> u64 {
         self.tables.revision
     }
 
     /// Grows with every change of the rules. The result of an ACL check can be cached while this does not change.
-    #[must_use]
     pub const fn rules_revision(&self) -> u64 {
         self.tables.rules_revision
     }
 
     /// Whether the cluster has no ACL rules. A client without rules of its own may then do everything.
-    #[must_use]
     pub fn is_open(&self) -> bool {
         self.tables.rules.is_empty()
     }
 
     /// Whether any user exists.
-    #[must_use]
     pub const fn has_users(&self) -> bool {
         self.tables.user_count() > 0
     }
 
     /// The user with exactly this name.
-    #[must_use]
     pub fn user(&self, name: &str) -> Option<&User> {
         self.tables.user(name)
     }
@@ -100,7 +91,6 @@ impl Policy {
     }
 
     /// Finds a ban of this client or user that is in effect at `now_ms`.
-    #[must_use]
     pub fn name_ban(&self, client_id: &str, username: Option<&str>, now_ms: u64) -> Option<&Ban> {
         if self.tables.ban_count() == 0 {
             return None;
@@ -111,7 +101,6 @@ impl Policy {
     }
 
     /// Finds a ban of this address, or of a network that contains it, that is in effect at `now_ms`. This check can run before CONNECT.
-    #[must_use]
     pub fn address_ban(&self, address: IpAddr, now_ms: u64) -> Option<&Ban> {
         if self.tables.ban_count() == 0 {
             return None;
@@ -127,7 +116,6 @@ impl Policy {
     }
 
     /// Finds a ban of this public key that is in effect at `now_ms`.
-    #[must_use]
     pub fn key_ban(&self, key: KeyHash, now_ms: u64) -> Option<&Ban> {
         self.ban(&BanTarget::Key(key), now_ms)
     }
@@ -145,7 +133,6 @@ impl Policy {
     }
 
     /// The QoS levels and RETAIN flags with which the subject may publish to this Topic Name.
-    #[must_use]
     pub fn publish_modes(&self, subject: &Subject, topic: &str) -> Modes {
         self.allowed(subject, Operation::Publish, topic)
     }
@@ -173,7 +160,6 @@ impl Policy {
 
     /// Whether this Topic Filter is refused whatever credentials the subject brings: a rule denies it, or the subject is a user with a password
     /// and no rule allows it. Other clients may bring rules of their own.
-    #[must_use]
     pub fn never_lets_subscribe(&self, subject: &Subject, filter: &str) -> bool {
         let is_known = || {
             let name = subject.username.as_deref();
@@ -196,7 +182,6 @@ impl Policy {
     /// The periods of history that the subject may read of a Topic Name, or of all topics of a Topic Filter. Empty if it may read none.
     ///
     /// A cluster without rules allows it, like everything else, to clients without rules of their own.
-    #[must_use]
     pub fn history_periods(&self, subject: &Subject, filter: &str) -> Vec<Period> {
         if self.allowed(subject, Operation::History, filter) == Modes::NONE {
             return Vec::new();
@@ -222,7 +207,6 @@ impl Policy {
 
     /// The modes of an action that neither the cluster's rules nor the subject's own deny. A permission from elsewhere, such as a topic membership,
     /// applies in these modes.
-    #[must_use]
     pub fn undenied(&self, subject: &Subject, action: Action, filter: &str) -> Modes {
         if subject.is_superuser {
             return Modes::ALL;
@@ -257,14 +241,12 @@ impl Policy {
     }
 
     /// Whether a rule that names the subject's user or client id denies it a subscription with this Topic Filter.
-    #[must_use]
     pub fn denies_by_name(&self, subject: &Subject, filter: &str) -> bool {
         !subject.is_superuser && self.rules.denies_by_name(subject, filter)
     }
 
     /// The rules of the cluster that decide whether a subject may perform an action on a topic or filter: those that deny it, or else
     /// those that allow it.
-    #[must_use]
     pub fn settling(
         &self,
         subject: &Subject,

@@ -22,7 +22,6 @@ pub struct PublishLosses<'a> {
 
 impl<'a> PublishLosses<'a> {
     /// Compares the present policy with the one that would follow it.
-    #[must_use]
     pub fn between(now: &'a Policy, then: &'a Policy) -> Self {
         let of = |policy: &'a Policy, effect| {
             policy.tables().rules().iter().filter(move |(_, rule)| {

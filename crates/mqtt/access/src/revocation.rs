@@ -41,7 +41,6 @@ impl Revocation {
     pub const FOR_S_MAX: u64 = 36_500 * 86_400;
 
     /// Revokes the tokens that were issued until `now_ms`: for `for_s` seconds, or open-ended.
-    #[must_use]
     pub const fn starting(now_ms: u64, for_s: Option<u64>) -> Self {
         match for_s {
             None => Self::new(now_ms, OPEN_S),
@@ -71,14 +70,12 @@ impl Revocation {
     }
 
     /// Whether it lasts until no earlier token can be valid, and not for a chosen duration.
-    #[must_use]
     pub const fn is_open_ended(&self) -> bool {
         let for_s = (self.until_ms / 1000).saturating_sub(self.valid_from_s);
         for_s > Self::FOR_S_MAX || for_s == FORMER_DEFAULT_S
     }
 
     /// When it ends, in Unix milliseconds, if no token is valid for more than `validity_s`.
-    #[must_use]
     pub fn ends_ms(&self, validity_s: Option<u64>) -> u64 {
         if !self.is_open_ended() {
             return self.until_ms;
@@ -88,7 +85,6 @@ impl Revocation {
     }
 
     /// Whether a token with this `iat` is refused at `now_ms`.
-    #[must_use]
     pub fn refuses(&self, issued_s: Option<u64>, now_ms: u64) -> bool {
         (self.is_open_ended() || now_ms < self.until_ms) && issued_s < Some(self.valid_from_s)
     }
@@ -175,7 +171,6 @@ impl Tables {
 
 impl Snapshot {
     /// The revocation of this user's tokens. It may have ended a moment ago.
-    #[must_use]
     pub fn revocation(&self, user: &str) -> Option<Revocation> {
         if self.revocation_count() == 0 {
             return None;
@@ -184,13 +179,11 @@ impl Snapshot {
     }
 
     /// The number of users with a revocation.
-    #[must_use]
     pub const fn revocation_count(&self) -> usize {
         self.revocations.len
     }
 
     /// Whether a change would add a revocation beyond the first [`REVOCATIONS_ASSURED`].
-    #[must_use]
     pub fn exceeds_assured_revocations(&self, change: &Change) -> bool {
         self.revocation_count() >= REVOCATIONS_ASSURED
             && matches!(change, Change::RevokeTokens { user, .. } if self.revocation(user).is_none())
@@ -198,7 +191,6 @@ impl Snapshot {
 
     /// Whether a token with this `iat` may be one that an ended revocation has refused. That is so
     /// for the tokens of all users, because the tables no longer know whose revocation it was.
-    #[must_use]
     pub fn is_below_lowest_iat(&self, issued_s: Option<u64>) -> bool {
         issued_s.unwrap_or(0) < self.lowest_iat_s
     }

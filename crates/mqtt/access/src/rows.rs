@@ -51,7 +51,6 @@ struct Counters {
 
 impl Key {
     /// The key's bytes.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let with = |kind: u8, rest: &[u8]| [&[kind], rest].concat();
         match self {
@@ -105,7 +104,6 @@ impl Tables {
     }
 
     /// The current value of a row, or `None` if the row does not exist.
-    #[must_use]
     pub fn value(&self, key: &Key) -> Option<Vec<u8>> {
         match key {
             Key::Counters => (self.now.revision > 0).then(|| {

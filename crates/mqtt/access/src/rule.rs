@@ -85,7 +85,6 @@ pub enum Who {
 impl Rule {
     /// The rule that closes a cluster with chats, in which only memberships are to grant access.
     /// It allows no messages: a subscription to `$chats/#` only asks for a user's own notices.
-    #[must_use]
     pub fn closing() -> Self {
         Self {
             effect: Effect::Allow,
@@ -139,7 +138,6 @@ impl Rule {
 
 impl Who {
     /// Whether it matches names by prefix instead of exactly.
-    #[must_use]
     pub const fn is_prefix(&self) -> bool {
         matches!(self, Self::UserPrefix(_) | Self::ClientPrefix(_))
     }
@@ -185,7 +183,6 @@ impl Action {
     ///
     /// Only an allow of `history` grants history: otherwise, enabling history would show removed members what they missed. A deny of
     /// subscribing denies it too.
-    #[must_use]
     pub fn includes(self, effect: Effect, asked: Self) -> bool {
         match (self, asked) {
             (Self::All | Self::Subscribe, Self::History) => effect == Effect::Deny,

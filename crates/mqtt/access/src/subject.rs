@@ -22,7 +22,6 @@ pub struct Subject {
 
 impl Subject {
     /// An anonymous client.
-    #[must_use]
     pub const fn anonymous(client_id: Text) -> Self {
         Self {
             username: None,
@@ -33,7 +32,6 @@ impl Subject {
     }
 
     /// A user's client.
-    #[must_use]
     pub const fn user(username: Text, client_id: Text) -> Self {
         Self {
             username: Some(username),

@@ -45,13 +45,11 @@ pub struct Snapshot {
 
 impl Tables {
     /// The number of changes that have modified the tables.
-    #[must_use]
     pub const fn revision(&self) -> u64 {
         self.now.revision
     }
 
     /// The numbers of users, rules, and bans and revocations together.
-    #[must_use]
     pub fn counts(&self) -> (usize, usize, usize) {
         let now = &self.now;
         let lockouts = now.ban_count() + now.revocation_count();
@@ -59,7 +57,6 @@ impl Tables {
     }
 
     /// Takes a snapshot of the current tables.
-    #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         self.now.clone()
     }
@@ -341,25 +338,21 @@ impl Tables {
 
 impl Snapshot {
     /// The revision of the tables when the snapshot was taken.
-    #[must_use]
     pub const fn revision(&self) -> u64 {
         self.revision
     }
 
     /// How many users there are.
-    #[must_use]
     pub const fn user_count(&self) -> usize {
         self.users.len()
     }
 
     /// The number of bans, including expired ones that have not been removed yet.
-    #[must_use]
     pub const fn ban_count(&self) -> usize {
         self.bans.len()
     }
 
     /// The user with exactly this name.
-    #[must_use]
     pub fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name).map(|user| &**user)
     }
@@ -370,7 +363,6 @@ impl Snapshot {
     }
 
     /// Returns up to `limit` users that follow `after`, ordered by name.
-    #[must_use]
     pub fn users_after(&self, after: Option<&str>, limit: usize) -> Vec<(&str, &User)> {
         let after = after.map(str::to_owned);
         let page = self.users.page(after.as_ref(), limit);
@@ -380,7 +372,6 @@ impl Snapshot {
     }
 
     /// The rules by number.
-    #[must_use]
     pub fn rules(&self) -> &BTreeMap<RuleId, Rule> {
         &self.rules
     }
@@ -423,13 +414,11 @@ impl Snapshot {
     }
 
     /// The ban of exactly this target. It may have expired.
-    #[must_use]
     pub fn ban(&self, target: &BanTarget) -> Option<&Ban> {
         self.bans.get(target)
     }
 
     /// Returns up to `limit` bans that follow `after`, ordered by target. It includes expired bans that have not been removed yet.
-    #[must_use]
     pub fn bans_after(&self, after: Option<&BanTarget>, limit: usize) -> Vec<(&BanTarget, &Ban)> {
         self.bans.page(after, limit)
     }

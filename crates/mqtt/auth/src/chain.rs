@@ -101,20 +101,17 @@ impl Authenticator {
     }
 
     /// Whether the cluster's users can authenticate on a listener with these authenticators, by password or by SCRAM.
-    #[must_use]
     pub fn asks_users(&self, policy: &Policy, allowed: Kinds) -> bool {
         policy.has_users() && self.order(allowed).any(|it| it == Kind::Users)
     }
 
     /// Whether a listener with these authenticators accepts tokens, and so the method [`JWT_METHOD`](crate::JWT_METHOD).
-    #[must_use]
     pub fn takes_tokens(&self, allowed: Kinds) -> bool {
         self.jwt.is_some() && self.order(allowed).any(|it| it == Kind::Jwt)
     }
 
     /// The text for the audit log, if a listener with these authenticators gets no user name from
     /// a verified certificate.
-    #[must_use]
     pub fn why_certificate_ignored(
         &self,
         names: &CertificateNames,
@@ -198,7 +195,6 @@ impl Authenticator {
     }
 
     /// The passwords that were verified.
-    #[must_use]
     pub const fn password_cache(&self) -> &Arc<PasswordCache> {
         &self.passwords.cache
     }

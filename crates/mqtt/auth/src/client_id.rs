@@ -41,13 +41,11 @@ impl AuthConfig {
 
 impl Identity {
     /// Whether the client id is the user name, as `auth.certificate_client_id` requires.
-    #[must_use]
     pub fn has_name_as_id(&self) -> bool {
         self.subject.username.as_ref() == Some(&self.subject.client_id)
     }
 
     /// Whether `auth.bind_client_ids` would let the client choose its client id.
-    #[must_use]
     pub fn has_bound_id(&self) -> bool {
         let subject = &self.subject;
         // With a mere prefix, `ann` could take the ids of `ann-marie`.

@@ -158,7 +158,6 @@ impl Kinds {
     pub const ALL: Self = Self(u8::MAX);
 
     /// Only these.
-    #[must_use]
     pub fn of(kinds: &[Kind]) -> Self {
         Self(kinds.iter().fold(0, |bits, &kind| bits | (1 << kind as u8)))
     }
@@ -251,14 +250,12 @@ impl AuthConfig {
     }
 
     /// For how long after its `iat` a token can be accepted; `None` if there is no limit.
-    #[must_use]
     pub fn token_validity(&self) -> Option<Duration> {
         let lifetime = self.jwt_lifetime_max;
         (!lifetime.is_zero()).then(|| lifetime.saturating_add(self.jwt_leeway))
     }
 
     /// The setting that an authenticator needs, if it is not set.
-    #[must_use]
     pub const fn missing_setting(&self, kind: Kind) -> Option<&'static str> {
         match kind {
             Kind::Certificate if self.certificate_name.is_none() => Some("auth.certificate_name"),
@@ -279,13 +276,11 @@ impl AuthConfig {
     }
 
     /// Whether keys for tokens are configured.
-    #[must_use]
     pub const fn has_jwt(&self) -> bool {
         self.jwt_secret_file.is_some() || self.jwt_public_key_file.is_some() || self.jwks.is_some()
     }
 
     /// Whether an authenticator other than the cluster's users is configured. Clients must then authenticate even if there are no users.
-    #[must_use]
     pub const fn has_authenticators(&self) -> bool {
         self.has_jwt() || self.http_url.is_some() || self.certificate_name.is_some()
     }

@@ -22,7 +22,6 @@ pub enum AuthFile {
 
 impl AuthFile {
     /// Whether it holds a secret, a part of which looks as valid as the whole.
-    #[must_use]
     pub const fn is_secret(self) -> bool {
         matches!(self, Self::JwtSecrets | Self::HttpToken)
     }
@@ -30,7 +29,6 @@ impl AuthFile {
 
 impl AuthConfig {
     /// The files that are in use, except the key set, with the settings that name them.
-    #[must_use]
     pub fn files(&self) -> Vec<(AuthFile, Vec<(&'static str, PathBuf)>)> {
         let named = |key, path: &Option<PathBuf>, is_used: bool| {
             Vec::from_iter(path.clone().filter(|_| is_used).map(|path| (key, path)))
@@ -61,7 +59,6 @@ impl AuthConfig {
     }
 
     /// The file of the key set; `None` if there is no key set, or it has a URL.
-    #[must_use]
     pub fn key_set_file(&self) -> Option<PathBuf> {
         let path = self.jwks.as_ref().filter(|jwks| !web::is_url(jwks));
         path.map(PathBuf::from)

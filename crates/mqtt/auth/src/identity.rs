@@ -79,7 +79,6 @@ pub(crate) enum Decision {
 
 impl Identity {
     /// The identity of an authenticated user of the cluster.
-    #[must_use]
     pub fn of_user(by: By, username: Text, user: &User, client_id: Text) -> Self {
         let mut subject = Subject::user(username, client_id);
         subject.is_superuser = user.is_superuser;
@@ -106,7 +105,6 @@ impl Identity {
     }
 
     /// A number that changes with the user's password, SCRAM keys, superuser flag and limits. A change ends older connections.
-    #[must_use]
     pub fn mark_of(user: &User) -> u64 {
         let mut hasher = DefaultHasher::new();
         user.password
@@ -132,7 +130,6 @@ impl Identity {
 
     /// Whether the identity is still valid under a newer policy: a user of the cluster must exist and be unchanged.
     /// A client with a certificate must have the same limits.
-    #[must_use]
     pub fn holds(&self, policy: &Policy) -> bool {
         match self.by {
             By::Users | By::Scram => self
@@ -159,7 +156,6 @@ fn certificate_limits(policy: &Policy, name: &str) -> Limits {
 
 impl By {
     /// The name in lower case, for output and metric labels.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Anonymous => "anonymous",

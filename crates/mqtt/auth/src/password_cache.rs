@@ -74,7 +74,6 @@ impl PasswordCache {
 
     /// How often the caller must [`renew`](Self::renew) the connected users and [`expire`](Self::expire) the others. `None` if the cache
     /// is off.
-    #[must_use]
     pub fn renew_every(&self) -> Option<Duration> {
         (!self.keep.is_zero()).then(|| self.period())
     }
@@ -147,7 +146,6 @@ impl PasswordCache {
     }
 
     /// The number of entries.
-    #[must_use]
     pub fn count(&self) -> usize {
         self.table.lock().entries.len()
     }
@@ -166,7 +164,6 @@ impl PasswordCache {
     }
 
     /// A page of all entries. It begins behind `after`, which is empty or a result of [`merge`](Self::merge).
-    #[must_use]
     pub fn page(&self, after: &[u8], now: Instant) -> Bytes {
         let start = <[u8; 16]>::try_from(after);
         let start = start.map_or(Bound::Unbounded, |id| Bound::Excluded(Id(id)));

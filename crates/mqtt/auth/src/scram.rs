@@ -107,7 +107,6 @@ impl Scram {
     }
 
     /// The user name that the client claims. It is not verified yet.
-    #[must_use]
     pub const fn claimed(&self) -> &Text {
         &self.username
     }

@@ -92,7 +92,6 @@ pub struct Misfit {
 
 impl Sso {
     /// Returns `None` if no provider is configured.
-    #[must_use]
     pub fn new(config: &SsoConfig) -> Option<Self> {
         Some(Self {
             issuer: config.issuer.clone()?,
@@ -103,7 +102,6 @@ impl Sso {
     }
 
     /// The settings.
-    #[must_use]
     pub const fn config(&self) -> &SsoConfig {
         &self.config
     }
@@ -194,7 +192,6 @@ impl Sso {
 
 impl Provider {
     /// The origin of the token endpoint, for a Content Security Policy.
-    #[must_use]
     pub fn token_origin(&self) -> Option<String> {
         let url: Uri = self.token_endpoint.parse().ok()?;
         let port = url.port_u16().map(|it| format!(":{it}"));

@@ -102,7 +102,6 @@ impl Tls {
     }
 
     /// Returns the same settings with a separate session cache, as another device would have. Clones share their cache.
-    #[must_use]
     pub fn with_own_sessions(&self) -> Self {
         let own = |connector: &TlsConnector| {
             let mut config = ClientConfig::clone(connector.config());

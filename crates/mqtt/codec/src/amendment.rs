@@ -22,7 +22,6 @@ pub enum AmendmentKind {
 
 impl AmendmentKind {
     /// The name of the user property that holds the original's id.
-    #[must_use]
     pub const fn property(self) -> &'static str {
         match self {
             Self::Edit => "magpie-edits",
@@ -31,7 +30,6 @@ impl AmendmentKind {
     }
 
     /// The kind that a user property of this name claims.
-    #[must_use]
     pub fn of_property(name: &str) -> Option<Self> {
         [Self::Edit, Self::Delete]
             .into_iter()
@@ -51,55 +49,47 @@ impl MessageProperties {
 impl Message {
     /// Present if it is a verified edit or delete.
     #[inline]
-    #[must_use]
     pub fn amendment(&self) -> Option<Amendment> {
         self.properties.as_ref()?.amendment
     }
 
     /// The position that it had as a scheduled message, if it was one.
-    #[must_use]
     pub fn scheduled(&self) -> Option<u64> {
         self.properties.as_ref()?.scheduled
     }
 
     /// Whether its publisher has asked for receipts, and may do so.
     #[inline]
-    #[must_use]
     pub fn wants_receipts(&self) -> bool {
         self.properties.as_ref().is_some_and(|it| it.wants_receipts)
     }
 
     /// The position of the original, if it is a verified edit.
     #[inline]
-    #[must_use]
     pub fn edits(&self) -> Option<u64> {
         let edit = self.amendment().filter(|it| it.kind == AmendmentKind::Edit);
         edit.map(|it| it.original)
     }
 
     /// The original's id, if this is a verified amendment of that kind.
-    #[must_use]
     pub fn amended_id(&self, kind: AmendmentKind) -> Option<&Text> {
         self.amendment().filter(|it| it.kind == kind)?;
         Some(self.properties.as_ref()?.claimed_amendments().next()?.1)
     }
 
     /// Whether it is the broker's notice of an erasure.
-    #[must_use]
     pub fn is_erasure_notice(&self) -> bool {
         let mut pairs = self.properties.iter().flat_map(|it| &it.user_properties);
         self.is_blank() && pairs.any(|(name, _)| name.as_str() == ERASED_PROPERTY)
     }
 
     /// Whether it has neither a sender nor a payload, like the remains of an erased edit or delete.
-    #[must_use]
     pub fn is_blank(&self) -> bool {
         self.sender.is_none() && self.payload.is_empty()
     }
 
     /// Whether it has the user property of an edit or a delete without being verified.
     #[inline]
-    #[must_use]
     pub fn has_unverified_amendment(&self) -> bool {
         self.properties
             .as_ref()
@@ -107,7 +97,6 @@ impl Message {
     }
 
     /// Whether it claims to edit or delete a message of the cluster with this mark.
-    #[must_use]
     pub fn claims_id_of(&self, mark: ClusterMark) -> bool {
         let mut claims = self
             .properties
@@ -117,7 +106,6 @@ impl Message {
     }
 
     /// A copy without the user properties of edits and deletes.
-    #[must_use]
     pub fn without_amendment(&self) -> Self {
         let mut message = self.clone();
         if let Some(properties) = &mut message.properties {

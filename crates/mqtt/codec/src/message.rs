@@ -62,7 +62,6 @@ pub enum PayloadFormat {
 
 impl PayloadFormat {
     /// Converts the value of a Payload Format Indicator.
-    #[must_use]
     pub const fn new(is_utf8: bool) -> Self {
         if is_utf8 {
             Self::Utf8
@@ -130,7 +129,6 @@ pub enum SenderProperty {
 
 impl Message {
     /// Creates a message without properties, stamp or sender.
-    #[must_use]
     pub const fn new(topic: TopicName, payload: Bytes) -> Self {
         Self {
             topic,
@@ -142,7 +140,6 @@ impl Message {
     }
 
     /// Copies the message into its own allocations, so that it does not keep a read buffer alive.
-    #[must_use]
     pub fn compact(&self) -> Self {
         Self {
             topic: self.topic.compact(),
@@ -158,13 +155,11 @@ impl Message {
 
     /// The Message Expiry Interval in seconds, if it has one.
     #[inline]
-    #[must_use]
     pub fn expiry_interval_s(&self) -> Option<u32> {
         self.properties.as_ref()?.expiry_interval_s
     }
 
     /// The approximate memory use in bytes. It counts the topic, payload and properties, each of which a publisher can make large.
-    #[must_use]
     #[inline]
     pub fn bytes(&self) -> usize {
         let properties = self.properties.as_deref();
@@ -177,7 +172,6 @@ impl Message {
 
 impl MessageProperties {
     /// Whether the user property [`QUIET_PROPERTY`] is among them, with any value.
-    #[must_use]
     pub fn is_quiet(&self) -> bool {
         self.user_properties
             .iter()
@@ -210,7 +204,6 @@ impl MessageProperties {
     }
 
     /// Copies the properties into their own allocations; see [`Text::compact`].
-    #[must_use]
     pub fn compact(&self) -> Self {
         Self {
             payload_format: self.payload_format,

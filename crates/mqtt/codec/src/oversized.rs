@@ -37,7 +37,6 @@ pub struct PassedOver {
 impl Oversized {
     /// Starts skipping the packet at the front of `buf`, which `decoder` has refused. Returns `None` if the connection must be closed instead: the packet
     /// is not a PUBLISH, is not too large, or comes from an MQTT 5 client.
-    #[must_use]
     pub fn begin(decoder: &Decoder, buf: &[u8]) -> Option<Self> {
         let version = decoder.version().filter(|it| !it.has_properties())?;
         let packet_type = PacketType::from_first_byte(*buf.first()?, Some(version)).ok()?;
@@ -71,7 +70,6 @@ impl Oversized {
     }
 
     /// The number of bytes at the front of the stream that precede the next start of a packet.
-    #[must_use]
     pub fn bytes_before_packet(&self) -> usize {
         self.passed_over.as_ref().map_or(0, |_| self.bytes_left)
     }

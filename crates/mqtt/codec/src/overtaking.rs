@@ -59,7 +59,6 @@ impl Overtaking {
     }
 
     /// The number of bytes that were overtaken.
-    #[must_use]
     pub fn held_bytes(&self) -> usize {
         self.held.len()
     }

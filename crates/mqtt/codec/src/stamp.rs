@@ -67,7 +67,6 @@ const PARTITIONS_ANY: u32 = 1 << 11;
 
 impl Stamp {
     /// Creates the stamp of the message at `position` in a partition's log. Returns `None` for position 0, which holds no message.
-    #[must_use]
     pub const fn new(partition: u16, position: u64, published_ms: u64) -> Option<Self> {
         match NonZeroU64::new(position) {
             Some(position) => Some(Self {
@@ -79,13 +78,11 @@ impl Stamp {
     }
 
     /// The publish time in milliseconds since 1970.
-    #[must_use]
     pub const fn published_ms(self) -> u64 {
         self.time_and_partition >> PARTITION_BITS
     }
 
     /// The message's identifier.
-    #[must_use]
     pub const fn id(self, mark: ClusterMark) -> MessageId {
         let partition = self.time_and_partition as u16;
         MessageId::new(partition, self.position.get(), mark)
@@ -112,7 +109,6 @@ impl ClusterMark {
     pub const MASK: u128 = !(u128::MAX >> MARK_BITS);
 
     /// Derives the mark from a cluster's random number.
-    #[must_use]
     pub const fn new(cluster: u128) -> Self {
         Self {
             bits: (cluster >> 108) as u32,
@@ -128,7 +124,6 @@ impl ClusterMark {
 
     /// The mark for the delivery of a message with this stamp.
     #[inline]
-    #[must_use]
     pub fn for_delivery(self, stamp: Option<Stamp>) -> DeliveryMark {
         self.at(stamp.map_or(u64::MAX, |it| it.position.get()))
     }
@@ -168,13 +163,11 @@ impl DeliveryMark {
 
 impl MessageId {
     /// The id of the message at a position of the partition that holds it now.
-    #[must_use]
     pub const fn new(partition: u16, position: u64, mark: ClusterMark) -> Self {
         mark.at(position).id(partition, position)
     }
 
     /// The partition in which the message was published, its position, and the mark without any splits.
-    #[must_use]
     pub const fn parts(self) -> (u16, u64, ClusterMark) {
         let place = self.0 >> MARK_BITS;
         let mark = ClusterMark::new(self.0 << (u128::BITS - MARK_BITS));
@@ -182,7 +175,6 @@ impl MessageId {
     }
 
     /// Formats the id without allocating.
-    #[must_use]
     pub fn text(self) -> IdText {
         let mut chars = [0; ID_CHARS];
         for (at, char) in chars.iter_mut().rev().enumerate() {
@@ -198,7 +190,6 @@ pub struct IdText([u8; ID_CHARS]);
 
 impl IdText {
     /// The id as clients see it, in ASCII.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         std::str::from_utf8(&self.0).unwrap_or_default()
     }

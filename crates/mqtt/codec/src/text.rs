@@ -84,7 +84,6 @@ impl Text {
     }
 
     /// Copies the text into an allocation of exactly its size, so that it does not keep a read buffer alive.
-    #[must_use]
     pub fn compact(&self) -> Self {
         Self(Bytes::copy_from_slice(&self.0))
     }
@@ -93,7 +92,6 @@ impl Text {
     ///
     /// # Panics
     /// When the range is out of bounds or cuts a character.
-    #[must_use]
     pub fn slice_from(&self, start: usize) -> Self {
         assert!(
             self.as_str().is_char_boundary(start),

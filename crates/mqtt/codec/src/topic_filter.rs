@@ -33,7 +33,6 @@ impl TopicFilter {
     }
 
     /// Whether these bytes are a filter. It allocates nothing.
-    #[must_use]
     pub fn is_valid(bytes: &[u8]) -> bool {
         let found = Scan::of(bytes);
         if bytes.is_empty() || check(bytes, found).is_err() {
@@ -69,7 +68,6 @@ impl TopicFilter {
     }
 
     /// Returns the part after `$share/{name}/` as a non-shared filter. If that part itself starts with `$share/`, `$share` is an ordinary level.
-    #[must_use]
     pub fn unshared(&self) -> Self {
         let start = usize::from(self.filter_start);
         Self {
@@ -100,7 +98,6 @@ impl TopicFilter {
     }
 
     /// Whether some topic matches both filters.
-    #[must_use]
     pub fn overlaps(&self, other: &Self) -> bool {
         let hides =
             |a: &Self, b: &Self| a.filter().starts_with(['+', '#']) && b.filter().starts_with('$');
@@ -118,7 +115,6 @@ impl TopicFilter {
     }
 
     /// As [`matches`](Self::matches), for the text of a valid Topic Name.
-    #[must_use]
     pub fn matches_text(&self, topic: &str) -> bool {
         // [MQTT-4.7.3-4], [MQTT-4.7.3-4 v3.1.1]: the comparison is byte by byte.
         if self.exact {
@@ -143,7 +139,6 @@ impl TopicFilter {
     }
 
     /// Copies the filter into its own allocation; see [`Text::compact`].
-    #[must_use]
     pub fn compact(&self) -> Self {
         Self {
             whole: self.whole.compact(),

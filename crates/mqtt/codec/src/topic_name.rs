@@ -93,7 +93,6 @@ impl TopicName {
     }
 
     /// Copies the topic into its own allocation; see [`Text::compact`].
-    #[must_use]
     pub fn compact(&self) -> Self {
         Self(self.0.compact())
     }

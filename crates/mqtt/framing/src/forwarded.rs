@@ -10,7 +10,6 @@ use crate::upgrade::FIELDS_MAX;
 /// The address of the client that sent `request` through the trusted proxy `proxy`: the rightmost address that is not trusted.
 ///
 /// If the list ends first, or has an entry that is not an address, the last trusted hop counts as the client. The port is 0 if the entry has none.
-#[must_use]
 pub fn client(
     request: &[u8],
     proxy: SocketAddr,
@@ -28,7 +27,6 @@ pub fn client(
 }
 
 /// As [`client`], from the values of a request's `X-Forwarded-For` fields, in their order.
-#[must_use]
 pub fn client_in<'a>(
     values: impl DoubleEndedIterator<Item = &'a [u8]>,
     proxy: SocketAddr,

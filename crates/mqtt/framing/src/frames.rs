@@ -34,7 +34,6 @@ pub enum Violation {
 
 impl Violation {
     /// The text for the log.
-    #[must_use]
     pub const fn reason(self) -> &'static str {
         match self {
             Self::Protocol => "WebSocket closed: a frame violates the protocol",
@@ -44,7 +43,6 @@ impl Violation {
     }
 
     /// The status code for the Close frame.
-    #[must_use]
     pub const fn close_code(self) -> u16 {
         match self {
             Self::Protocol => 1002,
@@ -68,7 +66,6 @@ impl ControlPayload {
     };
 
     /// At most 125 bytes, the limit of a control frame.
-    #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes[..usize::from(self.length)]
     }
@@ -131,7 +128,6 @@ enum Kind {
 
 impl Deframer {
     /// Creates a deframer for a newly upgraded connection. A frame longer than `frame_bytes_max` is refused at its header.
-    #[must_use]
     pub const fn new(from: From, frame_bytes_max: u64) -> Self {
         Self {
             from,
@@ -312,7 +308,6 @@ pub enum Sent {
 }
 
 /// Builds a frame header, and returns it with its length. A client passes a mask, and a server does not.
-#[must_use]
 pub fn header(sent: Sent, length: u64, mask: Option<[u8; 4]>) -> ([u8; HEADER_BYTES_MAX], usize) {
     let mut header = [0; HEADER_BYTES_MAX];
     header[0] = 0x80 | sent as u8;

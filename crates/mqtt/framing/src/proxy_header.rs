@@ -34,7 +34,6 @@ pub struct ProxyHeader {
 }
 
 /// Whether `bytes` begin like a header. Returns `None` while they are too few to decide.
-#[must_use]
 pub fn begins(bytes: &[u8]) -> Option<bool> {
     let first = &bytes[..bytes.len().min(SIGNATURE_BYTES)];
     let is_possible = SIGNATURES.iter().any(|it| it.starts_with(first));

@@ -109,7 +109,6 @@ pub enum Refusal {
 
 impl Refusal {
     /// The text for the response and the log.
-    #[must_use]
     pub const fn reason(self) -> &'static str {
         match self {
             Self::Malformed => "WebSocket upgrade refused: the request is not valid HTTP",
@@ -131,7 +130,6 @@ impl Refusal {
     }
 
     /// The complete HTTP response.
-    #[must_use]
     pub fn response(self) -> String {
         let status = match self {
             Self::Malformed | Self::NoWebSocket | Self::Subprotocol => "400 Bad Request",
@@ -231,7 +229,6 @@ fn refused_origin<'a>(request: &httparse::Request<'_, 'a>, rules: Rules<'_>) -> 
 }
 
 /// Builds a client's upgrade request. The key is 16 random bytes.
-#[must_use]
 pub fn request(host: &str, path: &str, key: [u8; 16]) -> String {
     format!(
         "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\

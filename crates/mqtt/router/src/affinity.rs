@@ -12,7 +12,6 @@ pub struct Affinity(u64);
 
 impl Affinity {
     /// The ranking of a topic.
-    #[must_use]
     pub fn of(topic: &TopicName) -> Self {
         // This is FNV-1a.
         let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
@@ -20,13 +19,11 @@ impl Affinity {
     }
 
     /// The rank of a candidate. The one with the highest rank gets the topic.
-    #[must_use]
     pub const fn rank(self, candidate: u64) -> u64 {
         mix(self.0 ^ mix(candidate))
     }
 
     /// The rank of a node that has some `members`, which makes its share of all topics follow their number.
-    #[must_use]
     pub fn rank_of_node(self, node: u64, members: u32) -> u64 {
         let of_node = Self(self.rank(node));
         let ranks = (0..members).map(|member| of_node.rank(member.into()));

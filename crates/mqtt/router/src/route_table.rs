@@ -172,7 +172,6 @@ impl<N: Copy + Eq> RouteTable<N> {
     }
 
     /// The nodes of one row with their member counts as they were [set](Self::set_members), in no particular order.
-    #[must_use]
     pub fn members_of(&self, filter: &TopicFilter) -> SmallVec<[(N, u32); 8]> {
         let Some(name) = filter.share_name() else {
             let id = self.plain.id_of(filter);
@@ -194,7 +193,6 @@ impl<N: Copy + Eq> RouteTable<N> {
     }
 
     /// Whether a share group keeps each topic on one member.
-    #[must_use]
     pub fn is_in_order(&self, filter: &TopicFilter) -> bool {
         let mut nodes = self.members_of(filter).into_iter();
         nodes.any(|(_, members)| members & IN_ORDER != 0)

@@ -483,7 +483,6 @@ fn assigned_client_id(connect: &Connect, connection_id: u128) -> Result<Text, Re
 }
 
 /// The Client Identifier that a connection with this id assigns.
-#[must_use]
 pub fn client_id_of(connection_id: u128) -> Text {
     Text::try_from(format!("magpie-{connection_id:032x}")).expect("hexadecimal digits are a text")
 }

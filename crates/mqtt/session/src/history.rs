@@ -7,19 +7,16 @@ pub const LIVE_TOPIC: &str = "$from/live";
 pub const CAUGHT_UP_TOPIC: &str = "$caught-up";
 
 /// The topic whose history a request to `topic` reads; empty for a list of topics. `None` if `topic` is not `$history` or below it.
-#[must_use]
 pub fn history_topic(topic: &str) -> Option<&str> {
     below("$history", topic)
 }
 
 /// The chat that a request to `topic` is about; empty for the chat list. `None` if `topic` is not `$chats` or below it.
-#[must_use]
 pub fn chat_topic(topic: &str) -> Option<&str> {
     below("$chats", topic)
 }
 
 /// The levels after `$timeline/`. `None` if `topic` is not `$timeline` or below it.
-#[must_use]
 pub fn timeline_topic(topic: &str) -> Option<&str> {
     below("$timeline", topic)
 }

@@ -76,7 +76,6 @@ pub struct Published {
 }
 
 /// The total size in bytes if every holder of this message had its own copy.
-#[must_use]
 pub fn copies_bytes(message: &Arc<Message>) -> usize {
     (size_of::<Message>() + message.bytes()) * Arc::strong_count(message)
 }

@@ -105,14 +105,12 @@ pub struct PublishTime([u8; 6]);
 impl PublishTime {
     /// Converts Unix milliseconds.
     #[inline]
-    #[must_use]
     pub const fn from_ms(ms: u64) -> Self {
         let [low @ .., _, _] = ms.to_le_bytes();
         Self(low)
     }
 
     /// In Unix milliseconds.
-    #[must_use]
     pub fn ms(self) -> u64 {
         let mut bytes = [0; 8];
         bytes[..6].copy_from_slice(&self.0);

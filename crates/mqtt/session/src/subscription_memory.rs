@@ -14,7 +14,6 @@ const LEVEL_BYTES: usize = 192;
 const LEVELS_INCLUDED: usize = 4;
 
 /// The memory of one subscription in all tables of a node.
-#[must_use]
 pub fn subscription_bytes(filter: &TopicFilter) -> usize {
     let mut bytes = SUBSCRIPTION_BYTES + filter.as_str().len() * FILTER_COPIES;
     if !filter.is_exact() {

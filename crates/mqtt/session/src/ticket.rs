@@ -16,13 +16,11 @@ impl Ticket {
     }
 
     /// Creates a ticket for a message that does not come from a [`Connection`](crate::Connection).
-    #[must_use]
     pub const fn of_publish(number: u32) -> Self {
         Self::new(Subject::Publish, number)
     }
 
     /// The ticket's sequence number among tickets of its kind.
-    #[must_use]
     pub const fn number(self) -> u32 {
         self.number
     }

@@ -28,21 +28,18 @@ pub struct Endpoint {
 
 impl Endpoint {
     /// Whether only this machine can reach the listener: it is on loopback, and no load balancer or HTTP proxy is configured in front of it.
-    #[must_use]
     pub fn is_loopback(&self, websocket: &WebSocketConfig) -> bool {
         let has_http_proxy = self.transport.is_websocket() && !websocket.trusted_proxies.is_empty();
         self.address.ip().is_loopback() && !self.has_proxy_header && !has_http_proxy
     }
 
     /// Whether its clients can present a certificate, to the node or to a trusted proxy.
-    #[must_use]
     pub fn takes_certificates(&self) -> bool {
         let has_ca = self.tls.as_ref().is_some_and(|it| it.client_ca.is_some());
         has_ca || !self.proxy_certificates_from.is_empty()
     }
 
     /// Whether to believe the certificate name in a PROXY header from this address.
-    #[must_use]
     pub fn takes_certificates_from(&self, proxy: IpAddr) -> bool {
         let mut networks = self.proxy_certificates_from.iter();
         networks.any(|it| it.contains(proxy))

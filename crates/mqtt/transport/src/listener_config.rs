@@ -124,7 +124,6 @@ impl ListenerConfig {
     pub const NAMES: [&str; 5] = ["mqtt", "mqtt_plain", "mqtts", "ws", "wss"];
 
     /// The MQTT listeners that have an address.
-    #[must_use]
     pub fn endpoints(&self) -> Vec<Endpoint> {
         let listeners = Self::NAMES.into_iter().zip([
             (self.mqtt_listen, Transport::Tcp, self.proxy_protocol),
@@ -150,7 +149,6 @@ impl ListenerConfig {
     /// Whether a listener with `proxy_protocol` also accepts connections without a header.
     /// `mqtt_listen` is always open, so the machine's own programs must be able to use it when the
     /// setting is meant for another listener.
-    #[must_use]
     pub fn is_proxy_header_optional(&self, endpoint: &Endpoint) -> bool {
         let is_local = |address: &SocketAddr| address.ip().is_loopback();
         let others = [self.mqtts_listen, self.ws_listen, self.wss_listen];
@@ -160,7 +158,6 @@ impl ListenerConfig {
     }
 
     /// The server's certificate, which HTTPS and named listeners use too.
-    #[must_use]
     pub fn certificate(&self) -> CertificateFiles {
         CertificateFiles {
             section: String::new(),

@@ -19,7 +19,6 @@ impl TrustedNetwork {
 }
 
 /// The client behind `peer`, by the values of `X-Forwarded-For`; `peer` itself unless it is trusted.
-#[must_use]
 pub fn forwarded_client<'a>(
     peer: SocketAddr,
     values: impl DoubleEndedIterator<Item = &'a [u8]>,

@@ -23,7 +23,6 @@ pub struct Peer {
 
 impl Peer {
     /// Creates the peer of a plain TCP connection.
-    #[must_use]
     pub const fn tcp(remote: SocketAddr) -> Self {
         Self {
             remote,
@@ -51,19 +50,16 @@ pub enum Transport {
 
 impl Transport {
     /// Whether connections begin with an HTTP request.
-    #[must_use]
     pub const fn is_websocket(self) -> bool {
         matches!(self, Self::Ws | Self::Wss)
     }
 
     /// Whether connections begin with a TLS handshake.
-    #[must_use]
     pub const fn has_tls(self) -> bool {
         matches!(self, Self::Tls | Self::Wss)
     }
 
     /// The ALPN names that a listener with TLS accepts unless it is configured otherwise.
-    #[must_use]
     pub fn default_alpn(self) -> Vec<String> {
         let name = if self.is_websocket() {
             ALPN_HTTP
@@ -74,7 +70,6 @@ impl Transport {
     }
 
     /// The lower-case name, for display and for labels.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Tcp => "tcp",

@@ -29,7 +29,6 @@ pub trait InMemory: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
 
 impl Stream {
     /// Whether the stream has buffered output. If so, the caller must flush it, even if it has nothing more to write.
-    #[must_use]
     pub fn needs_flush(&self) -> bool {
         match self {
             Self::Tcp(_) | Self::InMemory(_) => false,
@@ -39,7 +38,6 @@ impl Stream {
     }
 
     /// The socket below all layers; `None` for a client within this process.
-    #[must_use]
     pub fn socket(&self) -> Option<&TcpStream> {
         match self {
             Self::Tcp(it) => Some(it),
@@ -50,13 +48,11 @@ impl Stream {
     }
 
     /// Whether its socket [has unread bytes](TcpStream::has_unread_bytes).
-    #[must_use]
     pub fn has_unread_bytes(&self) -> bool {
         self.socket().is_some_and(TcpStream::has_unread_bytes)
     }
 
     /// Whether its TLS session was resumed; `None` without TLS.
-    #[must_use]
     pub fn is_resumed(&self) -> Option<bool> {
         match self {
             Self::Tcp(_) | Self::InMemory(_) => None,
@@ -66,7 +62,6 @@ impl Stream {
     }
 
     /// The text for the log, if the stream ended because the client broke a rule of WebSocket.
-    #[must_use]
     pub fn violation(&self) -> Option<&'static str> {
         match self {
             Self::Tcp(_) | Self::Tls(_) | Self::InMemory(_) => None,

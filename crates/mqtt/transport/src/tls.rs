@@ -97,7 +97,6 @@ struct Loaded {
 
 impl Tls {
     /// Session tickets use `tickets`, so they outlive a reload. Client certificates are checked against `clock`.
-    #[must_use]
     pub fn new(config: TlsConfig, tickets: Arc<TicketKeys>, clock: Clock) -> Self {
         Self {
             config,
@@ -109,7 +108,6 @@ impl Tls {
     }
 
     /// The settings that name its files.
-    #[must_use]
     pub const fn config(&self) -> &TlsConfig {
         &self.config
     }
@@ -127,13 +125,11 @@ impl Tls {
     }
 
     /// The current CAs and revocation lists, if the listener has any.
-    #[must_use]
     pub fn verifier(&self) -> Option<Arc<ClientVerifier>> {
         self.loaded.read().verifier.clone()
     }
 
     /// The CAs of the clients' certificates.
-    #[must_use]
     pub const fn issuers(&self) -> &Issuers {
         &self.issuers
     }

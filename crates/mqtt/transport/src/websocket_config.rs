@@ -35,7 +35,6 @@ magpie_config::settings! {
 
 impl WebSocketConfig {
     /// Whether `address` is in `trusted_proxies`.
-    #[must_use]
     pub fn trusts(&self, address: IpAddr) -> bool {
         self.trusted_proxies.iter().any(|it| it.contains(address))
     }

@@ -63,7 +63,6 @@ pub struct Tokens(Arc<RwLock<Vec<String>>>);
 
 impl Tokens {
     /// Accepts these tokens, as [`replace`](Self::replace) does.
-    #[must_use]
     pub fn new<'a>(texts: impl IntoIterator<Item = &'a str>) -> Self {
         let tokens = Self::default();
         tokens.replace(texts);
@@ -78,7 +77,6 @@ impl Tokens {
     }
 
     /// Whether there is a token.
-    #[must_use]
     pub fn is_set(&self) -> bool {
         !self.0.read().is_empty()
     }

@@ -41,7 +41,6 @@ impl Reloaded {
     }
 
     /// One sentence with all failures, if there are any.
-    #[must_use]
     pub fn error(&self) -> Option<String> {
         let failed = self
             .failed

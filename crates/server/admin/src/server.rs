@@ -135,13 +135,11 @@ impl Server {
     }
 
     /// The address as bound: port 0 has become a real one.
-    #[must_use]
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
 
     /// The bound address of the HTTPS listener, if there is one.
-    #[must_use]
     pub const fn https_address(&self) -> Option<SocketAddr> {
         self.https_address
     }

@@ -37,13 +37,11 @@ pub struct Distribution {
 
 impl Distribution {
     /// The number of durations.
-    #[must_use]
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
     /// The sum of the durations.
-    #[must_use]
     pub const fn sum(&self) -> Duration {
         Duration::from_micros(self.sum_us)
     }
@@ -59,7 +57,6 @@ impl Distribution {
 
     /// The lowest bound that at least `percent` of the durations do not exceed. `None` means that
     /// there are no durations, or that too many of them exceed the last bound.
-    #[must_use]
     pub fn percentile(&self, percent: u64) -> Option<Duration> {
         let needed = (self.count() * percent).div_ceil(100).max(1);
         let (bound, _) = self.cumulative().find(|(_, count)| *count >= needed)?;
@@ -67,7 +64,6 @@ impl Distribution {
     }
 
     /// The durations that were added after `earlier` was read from the same histogram.
-    #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         Self {
             counts: std::array::from_fn(|at| self.counts[at].saturating_sub(earlier.counts[at])),

@@ -135,7 +135,6 @@ impl Memory {
     }
 
     /// `None` without a limit.
-    #[must_use]
     pub fn usage(&self) -> Option<MemoryUsage> {
         let budget = self.0.as_ref()?;
         let sample = budget.latest.lock().0;
@@ -178,7 +177,6 @@ impl Memory {
     }
 
     /// Whether reservations take over half of what is available to them.
-    #[must_use]
     pub fn is_contended(&self) -> bool {
         let budget = self.0.as_ref();
         budget.is_some_and(|it| it.reserved_bytes.load(Relaxed) > it.reservable_bytes() / 2)

@@ -196,7 +196,6 @@ impl Node {
     }
 
     /// The authenticators, whose files can be reloaded.
-    #[must_use]
     pub fn authenticator(&self) -> &Authenticator {
         &self.0.shared.access.authenticator
     }
@@ -215,13 +214,11 @@ impl Node {
     }
 
     /// The addresses that clients can connect to; none before [`listen`](Self::listen).
-    #[must_use]
     pub fn listening(&self) -> Listening {
         self.0.listening.lock().clone()
     }
 
     /// The address at which a browser can connect over WebSocket, with or without TLS.
-    #[must_use]
     pub fn websocket_address(&self, has_tls: bool) -> Option<SocketAddr> {
         let transport = if has_tls {
             Transport::Wss
@@ -233,13 +230,11 @@ impl Node {
     }
 
     /// Whether [`shutdown`](Self::shutdown) has begun: for readiness.
-    #[must_use]
     pub fn is_draining(&self) -> bool {
         self.0.is_draining.load(Ordering::Relaxed)
     }
 
     /// Whether the listeners are open.
-    #[must_use]
     pub fn is_listening(&self) -> bool {
         self.0.stop_listening.lock().is_some()
     }
@@ -284,7 +279,6 @@ impl Node {
     }
 
     /// This node's part in a rebalance.
-    #[must_use]
     pub fn shedding(&self) -> &Shedding {
         &self.0.shared.shedding
     }
@@ -297,7 +291,6 @@ impl Node {
     }
 
     /// Attached clients, in no particular order.
-    #[must_use]
     pub fn clients(&self) -> Vec<ClientInfo> {
         let all = &self.0.shared.clients;
         let handles = all.registry.shards().flatten();
@@ -317,14 +310,12 @@ impl Node {
     }
 
     /// A client, if it is attached here.
-    #[must_use]
     pub fn client(&self, client: &ClientId) -> Option<ClientInfo> {
         let all = &self.0.shared.clients;
         clients::info(all, &*clients::attached(&all.registry, client)?)
     }
 
     /// The subscriptions of a client in no order, if it is attached here.
-    #[must_use]
     pub fn subscriptions(&self, client: &ClientId) -> Option<Vec<SubscriptionInfo>> {
         let all = &self.0.shared.clients;
         let handle = clients::attached(&all.registry, client)?;
@@ -407,7 +398,6 @@ impl Node {
     }
 
     /// Closes a client's connection (MQTT 5 reason code 0x98). Returns false if it has none on this node.
-    #[must_use]
     pub fn kick(&self, client: &ClientId) -> bool {
         let registry = &self.0.shared.clients.registry;
         registry.evict(client, Eviction::Kicked)
@@ -425,21 +415,18 @@ impl Node {
     }
 
     /// Whether a listener of this node accepts anonymous clients under `policy`.
-    #[must_use]
     pub fn anonymous_access(&self, policy: &Policy) -> AnonymousAccess {
         let listeners = &self.0.shared.access.listeners;
         listeners.anonymous_access(self.authenticator(), policy)
     }
 
     /// Whether the most exposed listeners of this node refuse anonymous clients under `policy`.
-    #[must_use]
     pub fn requires_login(&self, policy: &Policy) -> bool {
         let listeners = &self.0.shared.access.listeners;
         listeners.requires_login(self.authenticator(), policy)
     }
 
     /// Whether a client with this user name, or with none, can connect to this node under a policy.
-    #[must_use]
     pub fn login(&self, policy: &Policy, user: Option<&str>) -> Login {
         self.authenticator()
             .login(policy, user, self.anonymous_access(policy))
@@ -447,7 +434,6 @@ impl Node {
 
     /// Returns the events of a packet trace since the previous call. The first call starts the trace, and it expires if it is not polled for some
     /// seconds. `None` means that too many traces are running.
-    #[must_use]
     pub fn trace(&self, id: u64, wanted: &TraceWanted) -> Option<Traced> {
         self.0.shared.access.traces.follow(id, wanted)
     }
@@ -459,7 +445,6 @@ impl Node {
 
     /// Returns the samples of a filter's topics since the previous call. It starts and expires like
     /// a [trace](Self::trace). `None` means that too many filters are being sampled.
-    #[must_use]
     pub fn sample_topics(&self, id: u64, filter: &TopicFilter) -> Option<Sampled> {
         let samplers = &self.0.shared.clients.subscribers.samplers;
         samplers.poll(id, filter, std::time::Instant::now())
@@ -471,7 +456,6 @@ impl Node {
     }
 
     /// Reads the histograms of the clients' latency.
-    #[must_use]
     pub fn latencies(&self) -> Latencies {
         let metrics = &self.0.shared.metrics;
         Latencies {
@@ -481,13 +465,11 @@ impl Node {
     }
 
     /// Counts the connections and subscriptions of this node.
-    #[must_use]
     pub fn totals(&self) -> Totals {
         Totals::of(&self.0.acceptor.slots, &self.0.shared.clients)
     }
 
     /// The connected members of share groups that have messages and have acknowledged none for 30 seconds, sorted.
-    #[must_use]
     pub fn stalled_members(&self) -> Vec<ClientId> {
         self.0.shared.shares.stalled_members()
     }
@@ -504,14 +486,12 @@ impl Node {
     }
 
     /// Some of the client ids whose connections to this node keep being taken over.
-    #[must_use]
     pub fn conflicting_clients(&self) -> Vec<ClientId> {
         let now = Instant::now().into_std();
         self.0.shared.sessions.conflicts.clients(now)
     }
 
     /// Some of the MQTT 3 clients that this node keeps disconnecting for a message over a limit.
-    #[must_use]
     pub fn resenders(&self) -> Vec<Resender> {
         let shared = &self.0.shared;
         match shared.current.get().session.mqtt3_over_limit {
@@ -521,25 +501,21 @@ impl Node {
     }
 
     /// The reader of message history.
-    #[must_use]
     pub fn history(&self) -> &Reader {
         &self.0.shared.history
     }
 
     /// The users' chat lists and read markers.
-    #[must_use]
     pub fn chats(&self) -> &Chats {
         &self.0.shared.chats
     }
 
     /// The cluster that it belongs to.
-    #[must_use]
     pub fn cluster(&self) -> &Cluster {
         &self.0.shared.cluster
     }
 
     /// The configuration at the start.
-    #[must_use]
     pub fn config(&self) -> &Config {
         &self.0.shared.config
     }

@@ -84,13 +84,11 @@ impl Handle {
     }
 
     /// The current status and its changes. The channel closes when the node has stopped.
-    #[must_use]
     pub fn status(&self) -> watch::Receiver<Status> {
         self.status.clone()
     }
 
     /// The setting `log_level` and its reloads, for the caller that owns the log subscriber.
-    #[must_use]
     pub fn log_level(&self) -> watch::Receiver<String> {
         self.log_level.clone()
     }

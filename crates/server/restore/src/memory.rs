@@ -31,13 +31,11 @@ pub struct MemoryNeed {
 
 impl MemoryNeed {
     /// The memory without which the system may kill the restore or the first node.
-    #[must_use]
     pub const fn required_bytes(self) -> u64 {
         BASE_BYTES + self.data_bytes + self.data_bytes / MARGIN_DIVISOR + self.rows_bytes
     }
 
     /// The memory limit below which the first node refuses growth while it has all partitions.
-    #[must_use]
     pub fn unrestricted_bytes(self) -> u64 {
         Config::memory_limit_for(self.data_bytes)
     }

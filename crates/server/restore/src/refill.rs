@@ -78,7 +78,6 @@ impl<'a> Refill<'a> {
     }
 
     /// The backup from which the cluster was restored.
-    #[must_use]
     pub const fn awaited(&self) -> Awaited {
         self.awaited
     }

@@ -123,7 +123,6 @@ impl Restore {
     }
 
     /// The plan that [`run`](Self::run) follows.
-    #[must_use]
     pub const fn plan(&self) -> &Plan {
         &self.loader.plan
     }

@@ -21,7 +21,6 @@ pub fn allocate(file: &File, bytes: u64) -> io::Result<()> {
 }
 
 /// Whether the file system supports [`reserve`], even if it is full now.
-#[must_use]
 pub fn can_reserve(file: &File) -> bool {
     let end = file.metadata().map_or(0, |found| found.len());
     !matches!(
@@ -44,7 +43,6 @@ pub fn copies_on_write(dir: &Path) -> io::Result<bool> {
 }
 
 /// How much a background writer should write between two syncs, so that other syncs wait little.
-#[must_use]
 pub const fn bytes_per_sync(preferred: u32) -> u32 {
     preferred
 }

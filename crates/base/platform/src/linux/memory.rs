@@ -17,20 +17,17 @@ const SOCKET_BYTES: u64 = 5 << 10;
 const PAGE_TABLES_DIVISOR: u64 = 64;
 
 /// The memory of the machine.
-#[must_use]
 pub fn machine_bytes() -> Option<u64> {
     let text = fs::read_to_string("/proc/meminfo").ok()?;
     field(&text, "MemTotal:")?.checked_mul(1024)
 }
 
 /// The lowest limit of the process's cgroup and its ancestors, if any has one.
-#[must_use]
 pub fn cgroup_limit_bytes() -> Option<u64> {
     Some(Cgroup::tightest(Path::new("/"), LIMITS)?.limit_bytes)
 }
 
 /// As [`cgroup_limit_bytes`], or the use from which the kernel throttles the process if that is lower.
-#[must_use]
 pub fn cgroup_throttle_bytes() -> Option<u64> {
     Some(Cgroup::tightest(Path::new("/"), LIMITS_AND_THROTTLES)?.limit_bytes)
 }
@@ -59,7 +56,6 @@ enum Source {
 impl Meter {
     /// Measures the cgroup that has the lowest limit, if `limit_bytes` is more than half of that
     /// limit. A larger cgroup belongs to other programs too, so only the process is measured.
-    #[must_use]
     pub fn open(limit_bytes: u64) -> Option<Self> {
         Self::open_in(Path::new("/"), limit_bytes)
     }
@@ -75,7 +71,6 @@ impl Meter {
     }
 
     /// The memory in use now.
-    #[must_use]
     pub fn measure(&self) -> Option<MemoryUse> {
         let mut buffer = [0; 8192];
         let sum = |text: &str, names: &[&str]| -> u64 {

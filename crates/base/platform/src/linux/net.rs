@@ -25,7 +25,6 @@ pub const fn inherit_keepalive(_listener: &impl AsFd, _accepted: &impl AsFd) {}
 
 /// If the peer has closed, half-closed or reset the connection: the time since its last data
 /// arrived, read or not. This end must not have shut the socket down.
-#[must_use]
 #[expect(unsafe_code, reason = "neither rustix nor socket2 wraps TCP_INFO")]
 pub fn silence_if_closed(socket: &impl AsFd) -> Option<Duration> {
     // SAFETY: The struct has only integers.
@@ -46,7 +45,6 @@ pub fn check_free(address: impl ToSocketAddrs) -> io::Result<()> {
 }
 
 /// The shell command that shows which program listens on a port.
-#[must_use]
 pub fn show_listener_command(port: &str) -> String {
     format!("ss -ltnp 'sport = :{port}'")
 }

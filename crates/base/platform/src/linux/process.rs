@@ -9,7 +9,6 @@ const NAME_AFTER_EXEC: &str = "exe";
 const PROCESS_NAME: &str = "/proc/self/comm";
 
 /// A path that starts this binary again, even if its file has been replaced or deleted.
-#[must_use]
 pub fn running_binary() -> PathBuf {
     let program = std::env::current_exe().ok().filter(|path| path.exists());
     program.unwrap_or_else(|| PathBuf::from(RUNNING_BINARY))

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 /// The time since the machine has started, including its sleep. It has the rate of
 /// [`Instant`](std::time::Instant), which stops during a sleep.
-#[must_use]
 pub fn since_boot() -> Duration {
     crate::clock::read(libc::CLOCK_BOOTTIME)
 }

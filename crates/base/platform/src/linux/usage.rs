@@ -9,7 +9,6 @@ use super::memory;
 use crate::Usage;
 
 /// The CPU time and the resident bytes of this process.
-#[must_use]
 pub fn own() -> Option<(Duration, u64)> {
     // The simulation hides this path, because the values differ between runs.
     parse_stat(&fs::read_to_string("/proc/self/stat").ok()?)
@@ -27,13 +26,11 @@ pub fn of(pid: u32) -> io::Result<Usage> {
 }
 
 /// The number of this process's file descriptors.
-#[must_use]
 pub fn open_files() -> Option<usize> {
     Some(fs::read_dir("/proc/self/fd").ok()?.count())
 }
 
 /// The lowest of the host's memory and the limits of the process's cgroup and its ancestors.
-#[must_use]
 pub fn memory_limit_bytes() -> Option<u64> {
     let cgroup = memory::cgroup_limit_bytes();
     memory::machine_bytes().into_iter().chain(cgroup).min()

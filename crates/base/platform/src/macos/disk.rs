@@ -22,7 +22,6 @@ pub fn allocate(file: &File, bytes: u64) -> io::Result<()> {
 }
 
 /// Always false. APFS copies on write, so space after the end of a file guarantees no write.
-#[must_use]
 pub const fn can_reserve(_file: &File) -> bool {
     false
 }
@@ -40,7 +39,6 @@ pub fn copies_on_write(dir: &Path) -> io::Result<bool> {
 
 /// Each sync flushes the drive's whole cache, however little was written. Many small ones would
 /// delay other syncs more than a few large ones.
-#[must_use]
 pub const fn bytes_per_sync(_preferred: u32) -> u32 {
     8 << 20
 }

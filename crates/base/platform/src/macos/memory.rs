@@ -4,19 +4,16 @@ use super::{sysctl, usage};
 use crate::MemoryUse;
 
 /// The memory of the machine.
-#[must_use]
 pub fn machine_bytes() -> Option<u64> {
     sysctl::number(c"hw.memsize").ok()
 }
 
 /// There is none.
-#[must_use]
 pub const fn cgroup_limit_bytes() -> Option<u64> {
     None
 }
 
 /// There is none.
-#[must_use]
 pub const fn cgroup_throttle_bytes() -> Option<u64> {
     None
 }
@@ -27,13 +24,11 @@ pub struct Meter(());
 
 impl Meter {
     /// Never fails.
-    #[must_use]
     pub const fn open(_limit_bytes: u64) -> Option<Self> {
         Some(Self(()))
     }
 
     /// The memory in use now.
-    #[must_use]
     pub fn measure(&self) -> Option<MemoryUse> {
         Some(MemoryUse {
             process_bytes: usage::own()?.1,

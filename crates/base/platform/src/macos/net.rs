@@ -31,7 +31,6 @@ pub fn inherit_keepalive(listener: &impl AsFd, accepted: &impl AsFd) {
 }
 
 /// The time is always zero, because the kernel does not report when data arrived.
-#[must_use]
 pub fn silence_if_closed(socket: &impl AsFd) -> Option<Duration> {
     let mut entry = libc::pollfd {
         fd: socket.as_fd().as_raw_fd(),
@@ -54,7 +53,6 @@ pub fn check_free(address: impl ToSocketAddrs) -> io::Result<()> {
 }
 
 /// The shell command that shows which program listens on a port.
-#[must_use]
 pub fn show_listener_command(port: &str) -> String {
     format!("lsof -nP -iTCP:{port} -sTCP:LISTEN")
 }

@@ -8,7 +8,6 @@ use super::sysctl;
 const OPEN_MAX: u64 = 10_240;
 
 /// The path from which the process was started. A file that was replaced cannot be started again.
-#[must_use]
 pub fn running_binary() -> PathBuf {
     std::env::current_exe().unwrap_or_default()
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 /// `Instant` reads `CLOCK_UPTIME_RAW`, which is this clock without the sleep.
-#[must_use]
 pub fn since_boot() -> Duration {
     crate::clock::read(libc::CLOCK_MONOTONIC_RAW)
 }

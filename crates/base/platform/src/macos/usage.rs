@@ -8,7 +8,6 @@ use super::{memory, sysctl};
 use crate::Usage;
 
 /// The CPU time and the resident bytes of this process.
-#[must_use]
 pub fn own() -> Option<(Duration, u64)> {
     let usage = of(std::process::id()).ok()?;
     Some((usage.cpu, usage.resident_bytes))
@@ -36,13 +35,11 @@ pub fn of(pid: u32) -> io::Result<Usage> {
 }
 
 /// The number of this process's file descriptors.
-#[must_use]
 pub fn open_files() -> Option<usize> {
     Some(fs::read_dir("/dev/fd").ok()?.count())
 }
 
 /// The host's memory.
-#[must_use]
 pub fn memory_limit_bytes() -> Option<u64> {
     memory::machine_bytes()
 }

@@ -126,7 +126,6 @@ impl History {
     }
 
     /// Whether a replica on this node awaits history from a backup.
-    #[must_use]
     pub fn is_awaited(&self) -> bool {
         let replicas = self.partitions.groups.partitions();
         replicas

@@ -62,7 +62,6 @@ impl History {
     }
 
     /// A handle that runs at most so many reads at a time from each node, including this one.
-    #[must_use]
     pub fn limited_to(&self, reads: usize) -> Self {
         Self {
             slots: Slots::new(reads),
@@ -91,13 +90,11 @@ impl History {
     }
 
     /// Whether this node knows any history rule. Costs one atomic load.
-    #[must_use]
     pub fn has_rules(&self) -> bool {
         self.control.has_history_rules()
     }
 
     /// The history rules as this node knows them.
-    #[must_use]
     pub fn rules(&self) -> Vec<HistoryRule> {
         self.control.state(|state| state.history().rules.clone())
     }
@@ -105,7 +102,6 @@ impl History {
     /// For a message that claims to be an edit or a delete and is not verified: the edit window of its topic, in seconds. `None` means that
     /// the message cannot be verified, because it makes no claim or no rule enables edits.
     #[inline]
-    #[must_use]
     pub fn edit_window_s(&self, message: &Message) -> Option<u64> {
         let window = || {
             self.control
@@ -119,7 +115,6 @@ impl History {
     ///
     /// Without an edit window, the ids of other clusters and of applications are ordinary values.
     #[inline]
-    #[must_use]
     pub fn has_false_claim(&self, message: &Message) -> bool {
         message.has_unverified_amendment()
             && (message.claims_id_of(self.control.mark()) || self.edit_window_s(message).is_some())
@@ -127,7 +122,6 @@ impl History {
 
     /// The reason why the restrictions of a rule refuse a client's message, if they do.
     #[inline]
-    #[must_use]
     pub fn objection(&self, message: &Message, qos: QoS, retain: bool) -> Option<&'static str> {
         if !self.has_rules() {
             return None;
@@ -143,7 +137,6 @@ impl History {
     }
 
     /// Whether a rule that this node knows announces the erasures of a topic.
-    #[must_use]
     pub fn announces_erasures(&self, topic: &TopicName) -> bool {
         let announces = |rule: &HistoryRule| rule.announces_erasures && rule.filter.matches(topic);
         self.control
@@ -179,7 +172,6 @@ impl History {
     }
 
     /// The free space that this node's disk lacks for all history rules and sinks to use their whole budgets, if it lacks any.
-    #[must_use]
     pub fn disk_shortfall(&self) -> Option<u64> {
         let groups = &self.partitions.groups;
         let budgets: Vec<u64> = self.control.state(|state| {

@@ -25,19 +25,16 @@ impl HistoryWindow {
     };
 
     /// Whether a message is in the window.
-    #[must_use]
     pub fn contains(&self, position: Position, published_ms: u64) -> bool {
         position > self.above && (self.from_ms..self.until_ms).contains(&published_ms)
     }
 
     /// Whether only its position limits it.
-    #[must_use]
     pub const fn has_all_times(&self) -> bool {
         self.from_ms == 0 && self.until_ms == u64::MAX
     }
 
     /// The smallest window that contains all of these; an empty one if there are none.
-    #[must_use]
     pub fn around(windows: &[Self]) -> Self {
         let empty = Self {
             above: Position(u64::MAX),

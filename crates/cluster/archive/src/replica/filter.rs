@@ -37,7 +37,6 @@ impl ErasureFilter {
     }
 
     /// The filter of a restore, whose cluster has the newest data format.
-    #[must_use]
     pub fn of_restore(state: &PartitionState, recorded: DigestFilter) -> Self {
         Self {
             keeps_remains: true,

@@ -42,7 +42,6 @@ pub struct Traces {
 
 impl TraceSearch {
     /// Begins a search for `users`, each with the position of their erasure.
-    #[must_use]
     pub fn new(rule: u64, users: Arc<BTreeMap<Bytes, Position>>) -> Self {
         let upto = users.values().max().map_or(0, |it| it.0);
         Self {

@@ -44,7 +44,6 @@ pub struct NewSink {
 
 impl NewSink {
     /// The dead-letter topic, or its default.
-    #[must_use]
     pub fn dead_letter_topic(&self) -> String {
         let given = self.dead_letter_topic.clone();
         given.unwrap_or_else(|| dead_letter_topic(&self.name))
@@ -120,39 +119,33 @@ impl Sinks {
     }
 
     /// The sinks as this node knows them, oldest first.
-    #[must_use]
     pub fn all(&self) -> Vec<Sink> {
         let control = &self.control;
         control.state(|state| state.sinks().sinks.clone())
     }
 
     /// The destination of a sink, with its secrets.
-    #[must_use]
     pub fn destination(&self, name: &str) -> Option<Destination> {
         Destination::from_bytes(&self.sink_named(name)?.destination.0).ok()
     }
 
     /// The sinks with their progress, as the partitions' leaders report it.
-    #[must_use]
     pub fn status(&self) -> BoxFuture<'_, Vec<SinkStatus>> {
         Box::pin(status::collect(self))
     }
 
     /// The QoS 0 and direct messages that each sink has skipped, by its id. Each node counts them from its start.
-    #[must_use]
     pub fn skips(&self) -> BoxFuture<'_, BTreeMap<u64, u64>> {
         Box::pin(status::skipped(self))
     }
 
     /// The name by which bridges know this cluster.
-    #[must_use]
     pub fn bridge_name(&self) -> String {
         let cluster = self.control.state(ControlState::cluster);
         cluster.map(ClusterId::bridge_name).unwrap_or_default()
     }
 
     /// Describes a sink of this name to its sender.
-    #[must_use]
     pub fn origin(&self, name: &str) -> Origin {
         Origin {
             sink: name.to_owned(),

@@ -20,7 +20,6 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 impl ChatNotices {
     /// Whether `cluster.chat_presence` is set.
-    #[must_use]
     pub fn shows_presence(&self) -> bool {
         self.partitions.config.settings.get().chat_presence
     }

@@ -52,7 +52,6 @@ impl Eraser {
 
     /// The highest share of its record, in percent, that a partition which this node leads needs for the erasures since the last backup. Near
     /// 100, the record drops some of them, and then this stays at 100.
-    #[must_use]
     pub fn record_unsaved_percent(&self) -> u64 {
         let percents = self.led().map(|group| self.unsaved_percent(&group));
         percents.max().unwrap_or(0)

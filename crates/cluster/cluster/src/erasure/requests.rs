@@ -35,7 +35,6 @@ pub struct ErasureBacklog {
 
 impl ErasureBacklog {
     /// Whether no work is left.
-    #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.partitions.is_empty() && self.absent.is_empty()
     }
@@ -199,7 +198,6 @@ impl Eraser {
     }
 
     /// Whether a partition that this node leads has an erasure that has passed its deadline.
-    #[must_use]
     pub fn has_overdue(&self) -> bool {
         let mut backlogs = self.led().map(|group| group.with_state(Backlog::of));
         backlogs.any(|it| {
@@ -212,13 +210,11 @@ impl Eraser {
     }
 
     /// The time within which erased messages are removed from the disks.
-    #[must_use]
     pub fn erase_within(&self) -> Duration {
         self.partitions.config.erasure_deadline()
     }
 
     /// The same for the old history of erased topics and users.
-    #[must_use]
     pub fn erase_old_within(&self) -> Duration {
         self.partitions.config.old_erasure_deadline()
     }

@@ -30,7 +30,6 @@ impl SharedResource {
     }
 
     /// The name in the HTTP API.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Counted(limit) => limit.name(),
@@ -39,7 +38,6 @@ impl SharedResource {
     }
 
     /// Whether its amounts are bytes.
-    #[must_use]
     pub const fn counts_bytes(self) -> bool {
         match self {
             Self::Counted(limit) => limit.counts_bytes(),

@@ -34,7 +34,6 @@ pub struct OfflineSubscription {
 impl Inspector {
     /// Groups the partitions by the node to query for their sessions: this node if its replica has caught up, otherwise the leader. `None`
     /// holds the partitions that are unavailable, or have no known leader.
-    #[must_use]
     pub fn session_holders(&self) -> Vec<(Option<NodeId>, Vec<PartitionId>)> {
         let mut holders: BTreeMap<Option<NodeId>, Vec<PartitionId>> = BTreeMap::new();
         for partition in self.partitions.all() {

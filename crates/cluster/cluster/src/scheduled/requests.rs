@@ -13,14 +13,12 @@ use crate::{Error, ScheduledPage, ScheduledQuery};
 
 impl Scheduler {
     /// The longest delay of a scheduled message; `None` unless `cluster.delayed` is set.
-    #[must_use]
     pub fn delay_max(&self) -> Option<Duration> {
         let settings = self.partitions.config.settings.get();
         settings.delayed.then_some(settings.delay_max)
     }
 
     /// The limits for a record that schedules a message.
-    #[must_use]
     pub fn limits(&self) -> ScheduleLimits {
         let settings = self.partitions.config.settings.get();
         let share = |limit: u64| limit.div_ceil(self.partitions.count().into());

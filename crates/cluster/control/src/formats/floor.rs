@@ -37,7 +37,6 @@ impl Formats {
     }
 
     /// Why the cluster is still below the floor, and what the operator can do about it.
-    #[must_use]
     pub fn floor_objection(&self) -> Option<String> {
         let formed = self.control.state(|it| it.cluster().map(|_| it.version()));
         let floor = Version::FLOOR;
@@ -60,7 +59,6 @@ impl Formats {
 
     /// Whether this node keeps away from a member with an older release. It then knows nothing
     /// about the state of the other nodes.
-    #[must_use]
     pub fn is_beside_older_release(&self) -> bool {
         !self.older.get().is_empty()
     }

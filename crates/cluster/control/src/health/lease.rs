@@ -30,7 +30,6 @@ impl Lease {
 
     /// While this is false, the node is paused: it keeps its connections, and answers only pings.
     #[inline]
-    #[must_use]
     pub fn is_valid(&self, now: Instant) -> bool {
         self.nanos(now) < self.until_ns.load(Ordering::Acquire)
     }
@@ -45,13 +44,11 @@ impl Lease {
     }
 
     /// Whether the pause may be long, so that a client with a request should try another node.
-    #[must_use]
     pub fn is_isolated(&self) -> bool {
         *self.is_isolated.borrow()
     }
 
     /// Reports a change whenever a pause ends, or the node becomes isolated.
-    #[must_use]
     pub fn changes(&self) -> watch::Receiver<bool> {
         self.is_isolated.subscribe()
     }

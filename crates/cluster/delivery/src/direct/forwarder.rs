@@ -197,7 +197,6 @@ impl Forwarder {
     }
 
     /// Whether a share group keeps the direct messages of each topic on one member.
-    #[must_use]
     pub fn is_in_order(&self, filter: &TopicFilter) -> bool {
         self.control
             .state(|state| state.routes().is_in_order(filter))
@@ -215,26 +214,22 @@ impl Forwarder {
     }
 
     /// Tells which routes have changed, before any node learns that this one has applied the change.
-    #[must_use]
     pub fn changes(&self) -> &Arc<FilterChanges> {
         self.control.changes()
     }
 
     /// Whether the operator has configured the direct class for QoS 1 and 2 messages to `topic`.
-    #[must_use]
     pub fn is_direct(&self, topic: &TopicName) -> bool {
         let direct = self.filters.load();
         !direct.texts.is_empty() && direct.filters.any_match(topic)
     }
 
     /// Messages queued or unacknowledged on the links to other nodes.
-    #[must_use]
     pub fn link_depths(&self) -> Vec<(NodeId, usize)> {
         self.links.depths()
     }
 
     /// The filters of the direct class. Their QoS 1 and 2 messages bypass the logs, and so history and sinks.
-    #[must_use]
     pub fn filters(&self) -> Vec<TopicFilter> {
         let direct = self.filters.load();
         let texts = direct.texts.iter().map(String::as_str);

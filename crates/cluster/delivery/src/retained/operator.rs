@@ -16,7 +16,6 @@ const ROWS_MAX: usize = 1000;
 impl Retained {
     /// The filter for a [`list`](Self::list) of all topics. Unlike `#`, it includes those that
     /// begin with `$`.
-    #[must_use]
     pub fn every_topic() -> TopicFilter {
         TopicFilter::from_static(super::read::EVERY_TOPIC)
     }

@@ -73,19 +73,16 @@ impl Config {
     }
 
     /// How long a node may serve clients after it has requested the current control state.
-    #[must_use]
     pub fn lease(&self) -> Duration {
         self.down_after / 2
     }
 
     /// How long a ping on a new connection may take, also through a relay.
-    #[must_use]
     pub fn dial_back_within(&self) -> Duration {
         self.quorum_lost_after * 2
     }
 
     /// The delay from which this node may count as slow; zero if it never does.
-    #[must_use]
     pub fn slow_after(&self) -> Duration {
         self.settings
             .get()
@@ -95,7 +92,6 @@ impl Config {
 
     /// The longest time that a partition may be without a leader after its leader becomes unresponsive. An operation with a shorter
     /// deadline can fail during a failover.
-    #[must_use]
     pub fn leaderless_max(&self) -> Duration {
         self.election_timeout * 5
     }
@@ -105,14 +101,12 @@ impl Config {
     ///
     /// A wait that clients notice whenever a node is dead should follow the measured latency
     /// instead, because most operators raise `pause_max` for their disks.
-    #[must_use]
     pub fn for_round_trips(&self, wait: Duration, count: u32) -> Duration {
         let round_trip = (self.election_timeout / 2).clamp(ROUND_TRIP_DEFAULT, ROUND_TRIP_MAX);
         wait + round_trip.saturating_sub(ROUND_TRIP_DEFAULT) * count
     }
 
     /// As [`for_round_trips`](Self::for_round_trips), for one call to another node.
-    #[must_use]
     pub fn for_call(&self, wait: Duration) -> Duration {
         self.for_round_trips(wait, ROUND_TRIPS_PER_CALL)
     }

@@ -21,7 +21,6 @@ const SHORT_NAME_BYTES: usize = 1024;
 const LIGHT_DIVISOR: u64 = 8;
 
 /// The memory of a topic that has messages, if its name has this length.
-#[must_use]
 pub const fn topic_memory(name_bytes: usize) -> u64 {
     TOPIC_BYTES + (name_bytes + name_bytes.saturating_sub(SHORT_NAME_BYTES)) as u64
 }

@@ -41,13 +41,11 @@ impl Records {
     }
 
     /// The length of all records.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.pieces.iter().map(Bytes::len).sum()
     }
 
     /// All records in one buffer.
-    #[must_use]
     pub fn concat(&self) -> Bytes {
         match &self.pieces[..] {
             [only] => only.clone(),
@@ -56,7 +54,6 @@ impl Records {
     }
 
     /// The length of the longest record that may be shared; 0 if all are small.
-    #[must_use]
     pub const fn largest_bytes(&self) -> usize {
         self.largest_bytes
     }

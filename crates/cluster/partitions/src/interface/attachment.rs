@@ -72,7 +72,6 @@ impl Attach {
     pub const GIVES_UP_AFTER: Duration = Duration::from_secs(1);
 
     /// Whether a client that has `waited` so long for CONNACK may have given up (ADR 51).
-    #[must_use]
     pub fn is_overdue(waited: Duration) -> bool {
         waited >= Self::GIVES_UP_AFTER
     }
@@ -81,7 +80,6 @@ impl Attach {
 impl Attached {
     /// Reverts an attachment that no connection has used: see [`CloseKind::Unused`]. The progress that the previous node handed over is
     /// kept.
-    #[must_use]
     pub fn undo(self, client: ClientId) -> Detach {
         let last = self.session.map(|session| {
             Box::new(SessionProgress {

@@ -36,7 +36,6 @@ pub enum Error {
 
 impl Error {
     /// The unavailable partition, if that is the cause.
-    #[must_use]
     pub const fn outage(&self) -> Option<PartitionId> {
         match self {
             Self::Unavailable(partition) => Some(*partition),

@@ -7,7 +7,6 @@ use magpie_state::PartitionId;
 pub const CONTROL: GroupId = GroupId(0);
 
 /// The Raft group of a partition.
-#[must_use]
 pub const fn group_of(partition: PartitionId) -> GroupId {
     GroupId(1 + partition.0 as u32)
 }

@@ -107,7 +107,6 @@ impl Committed {
 
     /// Whether a record repeats an earlier message, whose position is known. A delete that has lost
     /// the race with another one is skipped too, but repeats nothing.
-    #[must_use]
     pub fn is_duplicate(&self, ordinal: u32) -> bool {
         let exception = self.exceptions.iter().find(|(of, _)| *of == ordinal);
         matches!(exception, Some((_, Exception::Repeated(Some(_)))))
@@ -126,7 +125,6 @@ impl Committed {
     }
 
     /// Whether the partition accepted all records, counting duplicates as accepted.
-    #[must_use]
     pub fn is_whole(&self) -> bool {
         let is_repeat = |(_, exception): &_| matches!(exception, Exception::Repeated(_));
         self.exceptions.iter().all(is_repeat)

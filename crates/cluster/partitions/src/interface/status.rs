@@ -111,7 +111,6 @@ pub struct ForeignSeed {
 
 impl ForeignSeed {
     /// One line that names these seeds and says how to resolve the split; `None` if there are none.
-    #[must_use]
     pub fn problem(seeds: &[Self]) -> Option<String> {
         let name = |it: &Self| {
             let copy = if it.is_copy {

@@ -47,13 +47,11 @@ struct Status {
 
 impl Shards {
     /// The length of all files.
-    #[must_use]
     pub fn file_bytes(&self) -> u64 {
         self.current_files().iter().map(|file| file.bytes).sum()
     }
 
     /// The shards whose rows are still in the store.
-    #[must_use]
     pub fn unconverted(&self) -> Vec<Shard> {
         let status = self.status.lock();
         let shards = Shard::all().filter(|_| status.needs_conversion);
@@ -63,19 +61,16 @@ impl Shards {
     }
 
     /// The shards whose files are mostly garbage.
-    #[must_use]
     pub fn sparse(&self) -> Vec<Shard> {
         self.select(Entry::is_sparse)
     }
 
     /// The shards whose files still have names or texts that their rows have lost.
-    #[must_use]
     pub fn with_removed_names(&self) -> Vec<Shard> {
         self.select(|entry| entry.has_removed_names)
     }
 
     /// The files that are missing, truncated, or known to be corrupt. Blocks.
-    #[must_use]
     pub fn find_lost(&self) -> Vec<(Shard, PathBuf)> {
         for file in self.current_files() {
             // Any other error is no evidence of a loss.

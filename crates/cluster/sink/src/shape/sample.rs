@@ -23,7 +23,6 @@ pub struct Preview {
 
 impl Preview {
     /// Why the template's own text is no valid line, if it is not.
-    #[must_use]
     pub fn malformation(&self) -> Option<&'static str> {
         let why = self.line.as_ref().err()?;
         [NOT_JSON, NOT_INFLUX]
@@ -35,7 +34,6 @@ impl Preview {
 impl Shape {
     /// Evaluates both for a message. Without a `payload`, it has the number 1 in each field that
     /// they use.
-    #[must_use]
     pub fn preview(&self, topic: TopicName, payload: Option<&str>, now_ms: u64) -> Preview {
         let payload = payload.map_or_else(|| self.sample_payload(), str::to_owned);
         let event = sample(topic, payload.clone(), now_ms);

@@ -19,7 +19,6 @@ pub struct Cache {
 
 impl Cache {
     /// A cache for this many open files, and bytes of indexes.
-    #[must_use]
     pub fn new(files_max: u64, index_bytes_max: u64) -> Self {
         Self {
             files: Budget::new(files_max.min(FILES_MAX.get())),
@@ -28,13 +27,11 @@ impl Cache {
     }
 
     /// The number of open files.
-    #[must_use]
     pub fn open_files(&self) -> u64 {
         self.files.used()
     }
 
     /// The memory of the indexes, in bytes.
-    #[must_use]
     pub fn index_bytes(&self) -> u64 {
         self.indexes.used()
     }

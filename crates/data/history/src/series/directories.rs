@@ -32,7 +32,6 @@ enum Update {
 
 impl Series {
     /// Whether [`update_directory`](Self::update_directory) has work.
-    #[must_use]
     pub fn can_update_directory(&self) -> bool {
         choose(&self.view()).is_some()
     }

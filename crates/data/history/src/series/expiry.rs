@@ -59,7 +59,6 @@ impl Rewrites {
 
 impl Series {
     /// No entry in the files expires before this time. A file from before data format 5 counts as 0 until an erasure has read it.
-    #[must_use]
     pub fn next_expiry_ms(&self) -> Option<u64> {
         let contents = self.contents.lock();
         let filled = contents

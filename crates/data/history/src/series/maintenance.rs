@@ -118,7 +118,6 @@ impl Series {
     }
 
     /// Whether [`merge`](Self::merge) has work.
-    #[must_use]
     pub fn can_merge(&self, limits: MergeLimits) -> bool {
         choose_merge(&Vec::from_iter(self.view().runs().copied()), limits).is_some()
     }
@@ -157,7 +156,6 @@ impl Series {
     }
 
     /// Whether a damaged run overlaps `hole`, so that [`salvage`](Self::salvage) may save entries.
-    #[must_use]
     pub fn has_remains(&self, hole: Span) -> bool {
         let contents = self.contents.lock();
         let runs = contents.view.files.runs.iter().chain(&contents.damaged);
@@ -244,7 +242,6 @@ impl Fill {
     }
 
     /// The positions that it fills.
-    #[must_use]
     pub const fn span(&self) -> Span {
         self.span
     }

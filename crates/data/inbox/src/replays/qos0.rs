@@ -33,7 +33,6 @@ pub struct Qos0Cut {
 
 impl Qos0Cut {
     /// A cut that the nodes have agreed on just before `now`.
-    #[must_use]
     pub fn new(time_ms: u64, is_confirmed: bool, stored: Vec<TopicFilter>, now: Instant) -> Self {
         Self {
             time_ms,

@@ -90,7 +90,6 @@ pub struct Kept {
 
 impl ReplayPage {
     /// The size of its messages.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.items.iter().map(|it| it.message.bytes()).sum()
     }
@@ -124,19 +123,16 @@ impl ReplayRead {
     }
 
     /// Whether an earlier connection has stored this step. Every part needs a page then.
-    #[must_use]
     pub fn is_resumed(&self) -> bool {
         self.purpose == Purpose::Resumed
     }
 
     /// Whether this is no step, but only asks for [`ReplayPage::kept`].
-    #[must_use]
     pub fn is_probe(&self) -> bool {
         self.purpose == Purpose::Probe
     }
 
     /// The most messages to read for a part; `None` if the step is full.
-    #[must_use]
     pub fn limit(&self, at: usize) -> Option<u32> {
         if self.is_resumed() {
             return Some(self.parts[at].cursor.open);
@@ -160,7 +156,6 @@ impl ReplayRead {
     }
 
     /// The change that a persistent session must commit before the pages are sent.
-    #[must_use]
     pub fn change(&self) -> Option<ReplayChange> {
         let read = self.parts.iter().filter(|it| it.page.is_some());
         let mut cursors = self.advanced.clone();
@@ -173,7 +168,6 @@ impl ReplayRead {
 
 impl ReplayPart {
     /// The page that begins at one of a replay's cursors.
-    #[must_use]
     pub fn of(replay: &Replay, at: usize) -> Self {
         Self {
             number: replay.number,
@@ -201,13 +195,11 @@ impl ReplayPart {
     }
 
     /// Makes a message of the broker deliverable with this part's page.
-    #[must_use]
     pub fn notice(&self, message: Message) -> LogMessage {
         notice_of(self.number, NoticeKind::NotKept, message)
     }
 
     /// As [`notice`](Self::notice), for the end of the replay.
-    #[must_use]
     pub fn live_notice(&self, message: Message) -> LogMessage {
         notice_of(self.number, NoticeKind::Live, message)
     }

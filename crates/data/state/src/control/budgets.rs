@@ -38,7 +38,6 @@ pub struct MemoryOffer {
 impl MemoryOffer {
     /// The memory up to which a node with this budget copies replicas. The excess is for all that is
     /// never refused.
-    #[must_use]
     pub const fn copied_bytes_max(budget: u64) -> u64 {
         (budget / 100).saturating_mul(120)
     }
@@ -46,19 +45,16 @@ impl MemoryOffer {
 
 impl ControlState {
     /// Whether the data format has the ceiling of memory.
-    #[must_use]
     pub fn has_memory_ceiling(&self) -> bool {
         self.version >= crate::Version::MEMORY_CEILING
     }
 
     /// The offer of a member; `None` if it has no limit, or has offered nothing yet.
-    #[must_use]
     pub fn budget(&self, node: NodeId) -> Option<MemoryOffer> {
         self.budgets.get(&node).copied()
     }
 
     /// The estimated memory of the routes, users, ACL rules, bans and revocations, in bytes.
-    #[must_use]
     pub fn memory(&self) -> u64 {
         let (users, rules, bans) = self.access.counts();
         let access = users as u64 * USER_BYTES + rules as u64 * RULE_BYTES;
@@ -66,13 +62,11 @@ impl ControlState {
     }
 
     /// Whether the routes alone take memory from the partitions of a node with this budget.
-    #[must_use]
     pub const fn are_routes_large(&self, budget: u64) -> bool {
         self.route_bytes > budget / GUARANTEE_DIVISOR
     }
 
     /// The smallest share that a node of the partition offers; `None` if none has a budget.
-    #[must_use]
     pub fn memory_share(&self, partition: PartitionId) -> Option<MemoryShare> {
         let offer = |node: &NodeId| {
             let uses = self.replicas_on(*node).map(|it| self.memory_use(it));
@@ -89,7 +83,6 @@ impl ControlState {
     }
 
     /// Divides what the control group leaves of a budget among replicas that use these amounts.
-    #[must_use]
     pub fn divide(&self, budget: u64, uses: impl Iterator<Item = u64> + Clone) -> Division {
         Division::new(budget - self.memory_claim(budget), uses)
     }
@@ -102,14 +95,12 @@ impl ControlState {
     }
 
     /// Whether the leader of a partition must report that it uses this much.
-    #[must_use]
     pub fn needs_memory_report(&self, partition: PartitionId, bytes: u64) -> bool {
         let share = self.memory_share(partition);
         share.is_some_and(|it| it.is_a_step(self.memory_use(partition), bytes))
     }
 
     /// The member that has a smaller budget than all others, if there is one.
-    #[must_use]
     pub fn smallest_budget(&self) -> Option<NodeId> {
         let (node, smallest) = self.budgets.iter().min_by_key(|(_, it)| it.bytes)?;
         let equal = self
@@ -121,7 +112,6 @@ impl ControlState {
 
     /// The size from which the control group's [memory](Self::memory) must not grow, if the average
     /// replica takes `replica_bytes`. `None` if no member has a budget.
-    #[must_use]
     pub fn memory_ceiling(&self, replica_bytes: u64) -> Option<u64> {
         let ceiling = |(node, offer): (&NodeId, &MemoryOffer)| {
             let budget = offer.bytes;
@@ -139,7 +129,6 @@ impl ControlState {
     }
 
     /// The memory that a partition used at its leader's last report.
-    #[must_use]
     pub fn memory_use(&self, partition: PartitionId) -> u64 {
         self.memory_uses.get(&partition).copied().unwrap_or(0)
     }

@@ -220,7 +220,6 @@ layout! { struct RouteChange { filter, members } }
 
 impl ControlCommand {
     /// Encodes the command as a log entry.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         if let Self::Routes {

@@ -8,7 +8,6 @@ const BACKUP_IDS_MAX: usize = 256;
 
 impl ControlState {
     /// Whether a recent backup had this id. Data that was rolled back to before it lacks the id.
-    #[must_use]
     pub fn knows_backup(&self, id: &str) -> bool {
         self.backup_ids.iter().any(|it| it == id)
     }
@@ -23,7 +22,6 @@ impl ControlState {
     }
 
     /// When the newest recorded backup began, in milliseconds since the Unix epoch.
-    #[must_use]
     pub const fn last_backup_ms(&self) -> Option<u64> {
         self.last_backup_ms
     }

@@ -25,7 +25,6 @@ pub struct Member {
 
 impl Member {
     /// The node and its latest incarnation.
-    #[must_use]
     pub const fn node_incarnation(&self) -> NodeIncarnation {
         NodeIncarnation {
             node: self.id,

@@ -24,7 +24,6 @@ pub struct OutageMark {
 
 impl ControlState {
     /// The partitions that are marked as unavailable.
-    #[must_use]
     pub const fn unavailable(&self) -> &BTreeMap<PartitionId, OutageMark> {
         &self.unavailable
     }

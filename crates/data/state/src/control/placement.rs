@@ -29,7 +29,6 @@ use crate::{NodeId, PartitionId};
 ///
 /// A step changes one partition that has a leader, and only one of its existing replicas. It adds a replica only where there is room. It
 /// takes no partition and no node that is part of an unfinished move, so the result is also `None` if the next step must wait for those.
-#[must_use]
 pub fn plan(state: &ControlState, observed: &Observed) -> Option<(PartitionId, Vec<NodeId>)> {
     let planner = Planner::new(state, observed, None);
     let mut partitions = (0..state.settings.partitions).map(PartitionId);
@@ -64,7 +63,6 @@ pub fn plan(state: &ControlState, observed: &Observed) -> Option<(PartitionId, V
 }
 
 /// Whether replicas are moving or about to move, or a partition is silent. A move that waits for a member that is down does not count.
-#[must_use]
 pub fn is_placing(state: &ControlState, mut observed: Observed) -> bool {
     observed.unreachable.clear();
     observed.scrubbing.clear();
@@ -75,7 +73,6 @@ pub fn is_placing(state: &ControlState, mut observed: Observed) -> bool {
 
 impl ControlState {
     /// Whether a member is down and has no replica, as after a rebuild.
-    #[must_use]
     pub fn is_emptied(&self, node: NodeId) -> bool {
         self.members.contains_key(&node)
             && !self.is_up(node)

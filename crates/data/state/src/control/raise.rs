@@ -30,13 +30,11 @@ pub struct Raise {
 
 impl ControlState {
     /// The cluster's data format: the newest that nodes may write.
-    #[must_use]
     pub const fn version(&self) -> Version {
         self.version
     }
 
     /// The raise that is prepared, if there is one.
-    #[must_use]
     pub const fn raise(&self) -> Option<Raise> {
         self.raise
     }

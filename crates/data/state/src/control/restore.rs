@@ -13,13 +13,11 @@ const REPLACED_MAX: usize = 16;
 
 impl ControlState {
     /// The clusters from which this one was restored, the latest first. Their nodes are ignored as seeds.
-    #[must_use]
     pub fn replaced(&self) -> &[ClusterId] {
         &self.replaced
     }
 
     /// The restores that have raised the number of partitions, oldest first. Message ids depend on them.
-    #[must_use]
     pub fn splits(&self) -> Vec<PartitionSplit> {
         let split = |&(index, partitions): &(u64, u16)| PartitionSplit {
             upto: Position::end_of(index).0,

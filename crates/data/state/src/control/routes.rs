@@ -14,7 +14,6 @@ use crate::{Incarnation, NodeId, Version};
 
 impl ControlState {
     /// Whether the node is a member that is not marked down.
-    #[must_use]
     pub fn is_up(&self, node: NodeId) -> bool {
         let member = self.members.get(&node);
         member.is_some_and(|member| member.state == MemberState::Up)

@@ -46,19 +46,16 @@ impl fmt::Display for Slowness {
 
 impl ControlState {
     /// The service state of a member's current incarnation.
-    #[must_use]
     pub fn service(&self, node: NodeId) -> Service {
         self.services.get(&node).copied().unwrap_or_default()
     }
 
     /// Whether a member may be delivering messages: it is up, and not withdrawn.
-    #[must_use]
     pub fn is_serving(&self, node: NodeId) -> bool {
         self.is_up(node) && !self.service(node).is_withdrawn
     }
 
     /// The member that is set aside. There is at most one.
-    #[must_use]
     pub fn set_aside(&self) -> Option<NodeId> {
         let mut services = self.services.iter();
         services.find_map(|(node, service)| service.set_aside.map(|_| *node))

@@ -31,7 +31,6 @@ pub struct SharedSettings {
 
 impl SharedSettings {
     /// The values in effect on a node with this file.
-    #[must_use]
     pub fn effective(&self, file: &SettingValues) -> SettingValues {
         let mut values = self.agreed.as_ref().unwrap_or(file).clone();
         values.retain(|_, value| !value.is_null());
@@ -95,7 +94,6 @@ impl SharedSettings {
 
 impl ControlState {
     /// The cluster-wide settings that can change while the cluster runs.
-    #[must_use]
     pub const fn shared_settings(&self) -> &Arc<SharedSettings> {
         &self.shared_settings
     }

@@ -16,20 +16,17 @@ pub struct Zones(pub(super) BTreeMap<NodeId, String>);
 
 impl Zones {
     /// Whether `name` has 1 to 63 ASCII letters, digits, hyphens, underscores and dots.
-    #[must_use]
     pub fn is_name(name: &str) -> bool {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed)
     }
 
     /// Whether no node has a zone.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// The zone of `node`, if it has one.
-    #[must_use]
     pub fn of(&self, node: NodeId) -> Option<&str> {
         self.0.get(&node).map(String::as_str)
     }
@@ -43,7 +40,6 @@ impl Zones {
     }
 
     /// The lowest limit per zone under which `count` of `members` can still be chosen.
-    #[must_use]
     pub fn per_zone_max(&self, members: &BTreeSet<NodeId>, count: usize) -> usize {
         let sizes = self.sizes(members);
         let capacity = |limit: usize| {
@@ -57,7 +53,6 @@ impl Zones {
     }
 
     /// The zones whose loss would leave these voters without a majority.
-    #[must_use]
     pub fn critical_for(&self, voters: &BTreeSet<NodeId>) -> Vec<&str> {
         let sizes = self.sizes(voters).into_iter();
         let critical = sizes.filter(|(_, size)| size * 2 >= voters.len());
@@ -65,7 +60,6 @@ impl Zones {
     }
 
     /// How many of `nodes` each zone has.
-    #[must_use]
     pub fn sizes(&self, nodes: &BTreeSet<NodeId>) -> BTreeMap<&str, usize> {
         let mut sizes = BTreeMap::new();
         for zone in nodes.iter().filter_map(|node| self.of(*node)) {
@@ -83,7 +77,6 @@ impl FromIterator<(NodeId, String)> for Zones {
 
 impl ControlState {
     /// The recorded zones of the members.
-    #[must_use]
     pub const fn zones(&self) -> &Zones {
         &self.zones
     }

@@ -38,13 +38,11 @@ impl Restrictions {
     }
 
     /// Whether they allow every message.
-    #[must_use]
     pub const fn is_empty(&self) -> bool {
         !self.only_stored && self.expiry_intervals_s.is_empty()
     }
 
     /// The reason why they refuse a message, if they do.
-    #[must_use]
     pub fn objection(&self, qos: QoS, retain: bool, expiry_s: Option<u32>) -> Option<&'static str> {
         let allowed = &self.expiry_intervals_s;
         if self.only_stored && (qos == QoS::AtMostOnce || retain) {

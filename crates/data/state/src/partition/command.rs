@@ -349,7 +349,6 @@ impl Append {
 
 impl PartitionCommand {
     /// Encodes the command as a log entry.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         match self {

@@ -116,7 +116,6 @@ impl PendingErasures {
     }
 
     /// The sums over the pending erasures above a position. That visits them, unless the position is one of the [progress](Self::progress).
-    #[must_use]
     pub fn tally(&self, above: Position) -> ErasureTally {
         let marks = self.progress.marks();
         match marks.iter().position(|it| *it == above) {
@@ -138,20 +137,17 @@ impl PendingErasures {
     }
 
     /// The pending erasures above one position and up to another.
-    #[must_use]
     pub fn between(&self, above: Position, upto: Position) -> Erasures {
         let range = self.above(above).take_while(|(at, _)| *at <= upto);
         range.map(|(at, it)| (at, &it.erasure)).collect()
     }
 
     /// The positions up to which erasures are released and forgotten.
-    #[must_use]
     pub const fn progress(&self) -> ErasureProgress {
         self.progress
     }
 
     /// The position of the newest erasure, pending or not. No later message is erased.
-    #[must_use]
     pub fn newest(&self) -> Position {
         let newest = self.by_position.keys().next_back();
         newest
@@ -161,7 +157,6 @@ impl PendingErasures {
     }
 
     /// No erasure up to this position awaits its notices.
-    #[must_use]
     pub fn announced(&self) -> Position {
         Position(
             self.unannounced
@@ -189,7 +184,6 @@ impl PendingErasures {
     }
 
     /// The memory of the pending erasures; see [`ERASURE_BYTES_MAX`].
-    #[must_use]
     pub const fn bytes(&self) -> usize {
         self.tallies[0].all.bytes
     }

@@ -279,27 +279,23 @@ impl Events {
 
 impl PartitionState {
     /// Whether events are [enabled](super::PartitionCommand::SetEvents) in this partition.
-    #[must_use]
     pub const fn emits_events(&self) -> bool {
         self.events.is_on()
     }
 
     /// Whether events are pending, and the outbox has space for them.
-    #[must_use]
     pub fn has_pending_events(&self) -> bool {
         let has_some = !self.events.pending.is_empty() || !self.events.waiting.is_empty();
         has_some && self.can_emit_events()
     }
 
     /// Whether events may enter the outbox.
-    #[must_use]
     pub const fn can_emit_events(&self) -> bool {
         self.outbox.bytes() < self.limits.event_bytes_max()
     }
 
     /// Whether a message of `partition` is queued for a session here that no `waiting` event has named. A `late` message is some seconds
     /// old, and also counts for connected clients that have not acknowledged it.
-    #[must_use]
     pub fn is_unannounced(
         &self,
         partition: PartitionId,

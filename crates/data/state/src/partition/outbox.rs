@@ -39,7 +39,6 @@ pub struct OutboxBatch {
 
 impl OutboxBatch {
     /// Returns the records, with the publish time of each message raised to at least `now_ms`.
-    #[must_use]
     pub fn stamped(&self, now_ms: u64) -> Bytes {
         let mut out = BytesMut::from(&self.records[..]);
         let mut rest = self.records.clone();
@@ -94,19 +93,16 @@ struct Open {
 
 impl Outbox {
     /// Whether the outbox holds a publish record.
-    #[must_use]
     pub fn has_messages(&self) -> bool {
         !self.publishers.is_empty()
     }
 
     /// The targets for which the outbox holds messages of `client`, each with the last batch that has one.
-    #[must_use]
     pub fn of_client(&self, client: &ClientId) -> &[(PartitionId, u64)] {
         self.publishers.get(client).map_or(&[], Vec::as_slice)
     }
 
     /// The targets with pending batches, each with the sequence number of the newest.
-    #[must_use]
     pub fn ends(&self) -> Vec<(PartitionId, u64)> {
         let queues = self.by_target.range(..UNROUTED);
         let waiting = queues.filter(|(_, queue)| !queue.batches.is_empty());
@@ -116,7 +112,6 @@ impl Outbox {
     }
 
     /// Whether a batch for `target` with a sequence number up to `seq` is still pending.
-    #[must_use]
     pub fn contains(&self, target: PartitionId, seq: u64) -> bool {
         let queue = self.by_target.get(&target);
         let first = queue.and_then(|queue| queue.batches.keys().next());
@@ -124,7 +119,6 @@ impl Outbox {
     }
 
     /// The targets with pending batches, each with the count of those.
-    #[must_use]
     pub fn targets(&self) -> Vec<(PartitionId, usize)> {
         let queues = self.by_target.range(..UNROUTED);
         let waiting = queues.filter(|(_, queue)| !queue.batches.is_empty());
@@ -134,7 +128,6 @@ impl Outbox {
     }
 
     /// Lists up to `batches_max` batches for `target` after the sequence number `after`. Stops after the batch that reaches `bytes_max`.
-    #[must_use]
     pub fn batches(
         &self,
         target: PartitionId,
@@ -291,7 +284,6 @@ impl Outbox {
     }
 
     /// The total size of the records in the outbox.
-    #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }

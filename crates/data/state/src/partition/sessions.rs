@@ -91,25 +91,21 @@ pub(super) struct Superseded;
 
 impl Sessions {
     /// The number of sessions, persistent or not.
-    #[must_use]
     pub fn count(&self) -> usize {
         self.table.len()
     }
 
     /// The number of persistent sessions.
-    #[must_use]
     pub const fn stored_count(&self) -> usize {
         self.stored
     }
 
     /// The number of sessions that a user owns, persistent or not.
-    #[must_use]
     pub fn owned_count(&self, owner: &str) -> u32 {
         self.owners.count(owner)
     }
 
     /// The client ids of a user's persistent sessions, in an order that differs between replicas.
-    #[must_use]
     pub fn persistent_clients_of(&self, owner: &str) -> Vec<ClientId> {
         let numbers = self.owners.persistent_sessions(owner).into_iter();
         numbers
@@ -119,19 +115,16 @@ impl Sessions {
 
     /// The number of entries dropped from session rows since this replica started, because they exceeded a limit that no correct node
     /// reaches.
-    #[must_use]
     pub const fn entries_cut(&self) -> u64 {
         self.entries_cut
     }
 
     /// The number of attached clients.
-    #[must_use]
     pub fn attached_count(&self) -> usize {
         self.cohorts.attached()
     }
 
     /// The epoch of the latest attachment of `client`, and the node incarnation that holds the connection.
-    #[must_use]
     pub fn attachment(&self, client: &ClientId) -> Option<(Epoch, NodeIncarnation)> {
         self.table.get(&client.0)?.attached()
     }
@@ -153,7 +146,6 @@ impl Sessions {
     }
 
     /// The session of `client`. A non-persistent session consists only of its attachment.
-    #[must_use]
     pub fn get(&self, client: &ClientId) -> Option<StoredSession> {
         let session = self.table.get(&client.0)?;
         let cursors = self.cohorts.cursors_of(session);
@@ -179,7 +171,6 @@ impl Sessions {
     /// Lists the offline sessions that queue messages, from the session number `from`, and returns where to continue. It passes about
     /// `budget` sessions and subscriptions, so a page can be empty. The order differs between replicas. Attached sessions are left out,
     /// because only their nodes know which messages are in flight.
-    #[must_use]
     pub fn offline(
         &self,
         from: u32,
@@ -205,7 +196,6 @@ impl Sessions {
     }
 
     /// Lists up to `limit` sessions after the client id `after`, ordered by client id.
-    #[must_use]
     pub fn after(&self, after: Option<&ClientId>, limit: usize) -> Vec<SessionSummary> {
         let sessions = self.table.after(after.map(|after| &*after.0));
         sessions
@@ -215,7 +205,6 @@ impl Sessions {
     }
 
     /// Whether any session queues the messages of `topic`.
-    #[must_use]
     pub fn queues(&self, topic: &TopicName) -> bool {
         let mut is_found = false;
         self.interest.for_each_filter(topic, |_, _| is_found = true);
@@ -223,7 +212,6 @@ impl Sessions {
     }
 
     /// A counter that rises whenever a session may have changed. It is not comparable between replicas.
-    #[must_use]
     pub const fn changes(&self) -> u64 {
         self.table.changes()
     }
@@ -284,7 +272,6 @@ fn key(client: &str) -> Vec<u8> {
 
 impl SessionSummary {
     /// All sessions of a user, in an order that differs between replicas. Returns `None` if there are more than `limit`.
-    #[must_use]
     pub fn of_user(sessions: &Sessions, owner: &str, limit: usize) -> Option<Vec<Self>> {
         let numbers = sessions.owners.sessions(owner);
         let summaries = numbers.map(|it| Self::new(sessions, sessions.table.at(it)));

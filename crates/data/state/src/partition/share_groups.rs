@@ -105,14 +105,12 @@ impl Sent {
 impl ShareGroups {
     /// A counter that changes whenever a share group or its members change; 0 until the first group exists. It is not comparable between
     /// replicas.
-    #[must_use]
     pub const fn generation(&self) -> u64 {
         self.journal.generation()
     }
 
     /// The groups that have begun, ended or changed their members after a [generation](Self::generation), possibly with duplicates.
     /// Returns `None` if that is too long ago.
-    #[must_use]
     pub fn changed_since(&self, generation: u64) -> Option<impl Iterator<Item = ShareGroupId>> {
         self.journal.since(generation)
     }
@@ -131,26 +129,22 @@ impl ShareGroups {
     }
 
     /// Looks up a member, with its group.
-    #[must_use]
     pub fn member(&self, member: JoinId) -> Option<(&ShareGroup, &ShareMember)> {
         let group = self.groups.get(self.derived.by_join.get(&member)?)?;
         Some((group, group.members.get(&member)?))
     }
 
     /// The number of messages in all groups that were assigned and are not done.
-    #[must_use]
     pub const fn open_count(&self) -> u64 {
         self.derived.open_count()
     }
 
     /// The estimated memory of the messages that connected members have, with the topics that ordered groups remember.
-    #[must_use]
     pub fn assigned_memory(&self) -> u64 {
         self.derived.assigned_memory()
     }
 
     /// One member's part of an amount that is divided equally among the connections, and then among the members of each.
-    #[must_use]
     pub fn part_of(&self, amount: u64, at: ShareMemberId) -> u64 {
         let connections = &self.derived.by_connection;
         let joins = connections.get(&at).map_or(1, Vec::len);
@@ -163,7 +157,6 @@ impl ShareGroups {
     }
 
     /// The share groups whose filter matches a topic.
-    #[must_use]
     pub fn matching(&self, topic: &TopicName) -> Vec<&ShareGroup> {
         let mut groups = Vec::new();
         self.derived
@@ -172,7 +165,6 @@ impl ShareGroups {
     }
 
     /// Looks up a share group. Returns `None` once its last member has left.
-    #[must_use]
     pub fn get(&self, group: ShareGroupId) -> Option<&ShareGroup> {
         self.groups.get(&group)
     }
@@ -187,7 +179,6 @@ impl ShareGroups {
     /// the entry that reaches `limit`.
     ///
     /// Also returns the index of the last entry included (`after` if there is none), and whether more assignments follow.
-    #[must_use]
     pub fn assigned_to(
         &self,
         stream: NodeIncarnation,
@@ -198,7 +189,6 @@ impl ShareGroups {
     }
 
     /// The position above which a share group has yet to assign messages to `topic`; `None` if no group needs any.
-    #[must_use]
     pub fn needed_above(&self, topic: &TopicName) -> Option<Position> {
         let mut lowest: Option<Position> = None;
         self.derived.for_each_match(topic, |group| {
@@ -230,7 +220,6 @@ impl ShareGroups {
     }
 
     /// A counter that rises whenever the groups may need other messages. It is not comparable between replicas.
-    #[must_use]
     pub const fn needs_revision(&self) -> u64 {
         self.generation() + self.steps
     }

@@ -59,7 +59,6 @@ pub(crate) fn optional_bytes(record: &[u8]) -> Option<usize> {
 
 impl<'a> Archived<'a> {
     /// Splits the bytes of exactly one record. Returns `None` if it is no publish.
-    #[must_use]
     pub fn of_record(record: &'a [u8]) -> Option<Self> {
         let published_ms = published_ms(record)?;
         let (flags, rest) = (record[1], &mut &record[CLIENT_AT..]);
@@ -104,7 +103,6 @@ impl<'a> Archived<'a> {
     }
 
     /// Like [`of_record`](Self::of_record), but it keeps the publisher's client id. The body is written to `buffer`.
-    #[must_use]
     pub fn with_client(record: &'a [u8], buffer: &'a mut Vec<u8>) -> Option<Self> {
         let archived = Self::of_record(record)?;
         let client = &record[CLIENT_AT..];
@@ -118,7 +116,6 @@ impl<'a> Archived<'a> {
     }
 
     /// The `flags` and the `body` of a message that has never been in a log.
-    #[must_use]
     pub fn encode(
         qos: QoS,
         retain: bool,
@@ -136,13 +133,11 @@ impl<'a> Archived<'a> {
     }
 
     /// Whether it was published at QoS 0.
-    #[must_use]
     pub const fn is_qos0(&self) -> bool {
         self.flags & QOS_MASK == QoS::AtMostOnce as u8
     }
 
     /// When its Message Expiry Interval ends, in Unix milliseconds.
-    #[must_use]
     pub fn expires_ms(&self) -> Option<u64> {
         let seconds = self
             .body
@@ -156,13 +151,11 @@ impl<'a> Archived<'a> {
     }
 
     /// The position of the message that it edits.
-    #[must_use]
     pub fn edits(&self) -> Option<Position> {
         self.reference(EDITS)
     }
 
     /// Whether it edits the message at a position, or is that scheduled message after its publication.
-    #[must_use]
     pub fn is_version_of(&self, position: Position) -> bool {
         self.edits().or_else(|| self.reference(WAS_SCHEDULED)) == Some(position)
     }
@@ -185,7 +178,6 @@ impl<'a> Archived<'a> {
     }
 
     /// Whether it is an edit or a delete, or has the user property [`QUIET_PROPERTY`].
-    #[must_use]
     pub fn is_quiet(&self) -> bool {
         if matches!(self.property_flags() & WAS_SCHEDULED, EDITS | DELETES) {
             return true;
@@ -195,7 +187,6 @@ impl<'a> Archived<'a> {
     }
 
     /// Whether it mentions this user; `None` if it has no mention at all.
-    #[must_use]
     pub fn mentions(&self, user: &str) -> Option<bool> {
         let properties = self.properties_with(MENTION_PROPERTY)?;
         let mut names = properties.mentions().peekable();
@@ -212,7 +203,6 @@ impl<'a> Archived<'a> {
     }
 
     /// Decodes its properties, if it has any.
-    #[must_use]
     pub fn properties(&self) -> Option<MessageProperties> {
         if self.flags & PROPERTIES == 0 {
             return None;

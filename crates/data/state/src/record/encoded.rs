@@ -25,7 +25,6 @@ pub struct EncodedRecords {
 
 impl EncodedRecords {
     /// Encodes `records` in order.
-    #[must_use]
     pub fn of(records: &[Record]) -> Self {
         let mut this = Self::default();
         for record in records {
@@ -75,31 +74,26 @@ impl EncodedRecords {
     }
 
     /// The encoded size, in bytes.
-    #[must_use]
     pub fn size(&self) -> usize {
         self.parts_bytes + self.bytes.len()
     }
 
     /// The oldest data format that has all the records.
-    #[must_use]
     pub const fn version(&self) -> Version {
         self.version
     }
 
     /// The number of records.
-    #[must_use]
     pub const fn count(&self) -> u32 {
         self.count
     }
 
     /// Whether the partition [must read](Record::must_read) any of them.
-    #[must_use]
     pub const fn must_read(&self) -> bool {
         self.must_read
     }
 
     /// Whether each record clears a retained message or deletes a message. This decodes them.
-    #[must_use]
     pub fn are_removals(&self) -> bool {
         // Only a large payload makes a part.
         if !self.parts.is_empty() {
@@ -121,7 +115,6 @@ impl EncodedRecords {
     }
 
     /// The concatenated records.
-    #[must_use]
     pub fn into_bytes(self) -> Bytes {
         Vec::from_iter(self.into_parts()).concat().into()
     }

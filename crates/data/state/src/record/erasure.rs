@@ -99,7 +99,6 @@ impl Erasure {
     }
 
     /// Whether it hides messages that a request or a delete has named.
-    #[must_use]
     pub const fn names_messages(&self) -> bool {
         !matches!(
             self,
@@ -108,7 +107,6 @@ impl Erasure {
     }
 
     /// Whether it stays pending until old history is rewritten too, from data format 6 on. A flush does, so that it waits for that.
-    #[must_use]
     pub const fn is_deferrable(&self) -> bool {
         matches!(
             self,
@@ -117,13 +115,11 @@ impl Erasure {
     }
 
     /// Whether it also removes the memberships that have ended from the disks.
-    #[must_use]
     pub const fn clears_memberships(&self) -> bool {
         self.is_deferrable() || matches!(self, Self::FormerMembers)
     }
 
     /// The approximate memory that it takes while it is pending, in bytes.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         let name = match self {
             Self::Message(topic, _) | Self::Topic(topic) | Self::Copies(topic, _) => {
@@ -175,7 +171,6 @@ impl Erasures {
     }
 
     /// Whether they hide no message.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.end == Position::START
     }
@@ -203,7 +198,6 @@ impl Erasures {
     }
 
     /// Their effect on the bytes of one record.
-    #[must_use]
     pub fn fate(&self, record: &Bytes, position: Position) -> RecordFate {
         if position >= self.end {
             return RecordFate::Intact;
@@ -304,7 +298,6 @@ impl Erasures {
     }
 
     /// The topics that are erased wholly or in part, ascending and each once.
-    #[must_use]
     pub fn topics(&self) -> Vec<&[u8]> {
         let all = self.indexes.iter().flat_map(|it| {
             it.messages
@@ -319,14 +312,12 @@ impl Erasures {
     }
 
     /// The topics that are erased wholly.
-    #[must_use]
     pub fn whole_topics(&self) -> Vec<&[u8]> {
         let all = self.indexes.iter().flat_map(|it| it.topics.keys());
         all.map(|topic| &topic[..]).collect()
     }
 
     /// The topics in which single messages are erased, each with the position of the first.
-    #[must_use]
     pub fn first_messages(&self) -> Vec<(&[u8], u64)> {
         let mut first = BTreeMap::new();
         for (Position(position), topic) in self.indexes.iter().flat_map(|it| &it.messages) {
@@ -340,7 +331,6 @@ impl Erasures {
     }
 
     /// The users whose messages are erased.
-    #[must_use]
     pub fn senders(&self) -> Vec<&[u8]> {
         self.indexes
             .iter()
@@ -350,7 +340,6 @@ impl Erasures {
     }
 
     /// The messages that have expired by this time are erased.
-    #[must_use]
     pub fn expired_ms(&self) -> Option<u64> {
         self.expired.map(|it| it.1)
     }

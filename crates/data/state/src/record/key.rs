@@ -21,7 +21,6 @@ layout! { struct PublishKey { name, content } }
 
 impl PublishKey {
     /// Computes the digests, which are part of the stored format.
-    #[must_use]
     pub fn new(publisher: &ClientId, key: &str, retain: bool, message: &Message) -> Self {
         let mut name = Sha256::new();
         // The HTTP API publishes for many senders, without a client id.

@@ -19,7 +19,6 @@ pub struct Cursor {
 
 impl Cursor {
     /// Whether the message at `position` is done.
-    #[must_use]
     pub fn is_done(&self, position: Position) -> bool {
         position <= self.floor || self.done.binary_search(&position).is_ok()
     }
@@ -59,7 +58,6 @@ pub struct Inflight {
 
 impl Inflight {
     /// The key that distinguishes this delivery from the session's others.
-    #[must_use]
     pub const fn delivery(&self) -> (PartitionId, Position, Option<JoinId>, u32) {
         (self.partition, self.position, self.share, self.copy)
     }

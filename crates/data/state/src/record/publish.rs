@@ -113,7 +113,6 @@ pub struct PublishHead<'a> {
 impl PublishHead<'_> {
     /// Whether the record changes the partition's state, so that `apply` must decode it. Its batch must then set
     /// [`has_control`](crate::partition::Append::has_control).
-    #[must_use]
     pub fn must_read(&self, message: &Message) -> bool {
         self.retain
             || self.dedup.is_some()
@@ -182,7 +181,6 @@ pub(super) const PUBLISHED_MS_AT: usize = 10;
 
 impl Publish {
     /// A QoS 1 message that the broker itself publishes. It has no time: in an outbox, the leader that sends it sets that.
-    #[must_use]
     pub fn from_broker(message: Arc<Message>) -> Self {
         Self {
             client: ClientId(Text::from_static("")),
@@ -203,7 +201,6 @@ impl Publish {
     }
 
     /// The reverse of [`head`](Self::head).
-    #[must_use]
     pub fn new(head: &PublishHead<'_>, message: Arc<Message>) -> Self {
         let PublishHead {
             client,
@@ -244,20 +241,17 @@ impl Publish {
     }
 
     /// When the Message Expiry Interval ends, in Unix milliseconds; `None` if the message has none.
-    #[must_use]
     pub fn expires_ms(&self) -> Option<u64> {
         let seconds = self.message.expiry_interval_s()?;
         Some(self.published_ms.saturating_add(u64::from(seconds) * 1000))
     }
 
     /// The authenticated user that published it, if that is known.
-    #[must_use]
     pub fn user(&self) -> Option<&Text> {
         self.message.sender.as_ref().or(self.owner.as_ref())
     }
 
     /// The key of its client's certificate, if this is a will or a scheduled message that has one.
-    #[must_use]
     pub const fn client_key(&self) -> Option<KeyHash> {
         match self.condition {
             Some(Condition::Permitted(_, key)) => key,
@@ -272,7 +266,6 @@ impl Publish {
     }
 
     /// Everything but the message.
-    #[must_use]
     pub const fn head(&self) -> PublishHead<'_> {
         PublishHead {
             client: &self.client,
@@ -489,7 +482,6 @@ pub(super) fn put_until_payload(head: &PublishHead<'_>, message: &Message, out: 
 }
 
 /// The publish time of a record, in Unix milliseconds; `None` if it is no publish.
-#[must_use]
 pub fn published_ms(record: &[u8]) -> Option<u64> {
     let at = record.get(PUBLISHED_MS_AT..PUBLISHED_MS_AT + 8)?;
     is_publish(record).then(|| at.try_into().map(u64::from_le_bytes).ok())?

@@ -34,7 +34,6 @@ impl RuleSet {
     }
 
     /// Whether it has no rule.
-    #[must_use]
     pub const fn is_empty(self) -> bool {
         self.0 == 0
     }

@@ -24,7 +24,6 @@ pub struct RecordedErasure {
 }
 
 /// The first half of the SHA-256 of a topic or user name, in lower-case hexadecimal digits.
-#[must_use]
 pub fn name_digest(name: &[u8]) -> [u8; NAME_DIGEST_CHARS] {
     let hash = Sha256::digest(name);
     let digit = |at: usize| (hash[at / 2] >> (4 - at % 2 * 4)) & 0xf;
@@ -33,7 +32,6 @@ pub fn name_digest(name: &[u8]) -> [u8; NAME_DIGEST_CHARS] {
 
 impl RecordedErasure {
     /// Replaces the name by its digest. Returns `None` for an erasure that removes no message.
-    #[must_use]
     pub fn new(
         at: Position,
         erasure: &Erasure,

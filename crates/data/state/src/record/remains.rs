@@ -41,7 +41,6 @@ pub enum RecordFate {
 
 impl ErasedBy {
     /// The message that readers get in place of the erased one.
-    #[must_use]
     pub fn remains(self, message: &Message) -> Option<Message> {
         if self == Self::Source {
             return without_preview(message);
@@ -70,7 +69,6 @@ impl ErasedBy {
     }
 
     /// The [`remains`](Self::remains) of an entry of history, as its flags and its body.
-    #[must_use]
     pub fn archived_remains(self, archived: &Archived<'_>) -> Option<(u8, Vec<u8>)> {
         if !self.may_leave_remains(archived) {
             return None;

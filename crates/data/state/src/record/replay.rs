@@ -134,7 +134,6 @@ impl StoredReplays {
 
 impl Replay {
     /// The index of a partition's cursor.
-    #[must_use]
     pub fn cursor_of(&self, partition: PartitionId) -> Option<usize> {
         self.cursors
             .binary_search_by_key(&partition, |it| it.partition)
@@ -142,7 +141,6 @@ impl Replay {
     }
 
     /// The time before which the cursor with this index skips messages, in Unix milliseconds.
-    #[must_use]
     pub fn from_ms_at(&self, at: usize) -> u64 {
         match self.cursors[at].above {
             Position::START => self.from_ms,
@@ -158,7 +156,6 @@ impl Replay {
     }
 
     /// Whether [`end`](Self::end) was called.
-    #[must_use]
     pub fn is_ended(&self) -> bool {
         self.cursors.first().is_some_and(|it| it.terms.is_ended)
     }
@@ -166,7 +163,6 @@ impl Replay {
 
 impl ReplayCursor {
     /// Whether the last round is read to its end.
-    #[must_use]
     pub fn is_finished(&self) -> bool {
         self.is_last && self.open == 0 && self.upto == Some(self.above)
     }
@@ -184,7 +180,6 @@ impl ReplayCursor {
     }
 
     /// The position up to which all topics of the replay's `filter` are read. With a wildcard, each further topic begins at the start of the round.
-    #[must_use]
     pub fn reached(&self, filter: &TopicFilter) -> Position {
         let after = self.after.as_ref().filter(|_| filter.is_exact());
         after.map_or(self.above, |(_, position)| *position)

@@ -114,7 +114,6 @@ impl SourceKey {
 
 /// The user properties of a push event that previews these versions of a message, each with its id
 /// and its sender. If one is erased, the event loses the bytes `preview`, or else is erased too.
-#[must_use]
 pub fn preview_properties<'a>(
     topic: &TopicName,
     versions: impl IntoIterator<Item = (MessageId, Option<&'a Text>)>,

@@ -37,7 +37,6 @@ pub enum Basis {
 
 impl Basis {
     /// Whether the subscription is that of a membership.
-    #[must_use]
     pub const fn is_membership(self) -> bool {
         matches!(self, Self::Membership(_))
     }
@@ -75,7 +74,6 @@ impl StoredSubscription {
     }
 
     /// The QoS with which it will resume; `None` if it is not suspended.
-    #[must_use]
     pub const fn suspended_qos(&self) -> Option<QoS> {
         match (self.options.qos, self.options.retain_handling) {
             (QoS::AtMostOnce, RetainHandling::SendIfNew) => Some(QoS::AtLeastOnce),
@@ -85,7 +83,6 @@ impl StoredSubscription {
     }
 
     /// The QoS that was granted, whether the subscription is suspended or not.
-    #[must_use]
     pub fn granted_qos(&self) -> QoS {
         self.suspended_qos().unwrap_or(self.options.qos)
     }

@@ -13,7 +13,6 @@ use crate::{MembershipOptions, MembershipRequest, ReplayTerms, Version};
 impl Record {
     /// The oldest data format that has this record. Applying it raises the partition to that
     /// format, so a released result must never change.
-    #[must_use]
     pub fn version(&self) -> Version {
         self.format()
     }

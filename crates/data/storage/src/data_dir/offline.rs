@@ -63,7 +63,6 @@ impl StoppedDataDir {
     }
 
     /// As [`DataDir::saved_time`].
-    #[must_use]
     pub fn saved_time(&self) -> Option<(u64, bool)> {
         self.0.saved_time()
     }
@@ -86,7 +85,6 @@ impl StoppedDataDir {
     }
 
     /// The payload files.
-    #[must_use]
     pub fn payloads(&self) -> PayloadDir {
         PayloadDir::read_only(self.0.payload_dir())
     }
@@ -155,13 +153,11 @@ impl UnfinishedDataDir {
     }
 
     /// The directory to fill. Its format must not be set.
-    #[must_use]
     pub const fn dir(&self) -> &DataDir {
         &self.dir
     }
 
     /// A directory for temporary files, which is removed in the end.
-    #[must_use]
     pub fn scratch(&self) -> PathBuf {
         self.dir.path.join(RESTORING_DIR)
     }

@@ -14,7 +14,6 @@ const SETTLED: &str = "even";
 
 impl DataDir {
     /// The last [saved](Self::save_time) time, and whether a jump was held. Blocks.
-    #[must_use]
     pub fn saved_time(&self) -> Option<(u64, bool)> {
         let content = self.read_file(FILE).ok()??;
         match std::str::from_utf8(&content).ok()?.trim().split_once(' ')? {

@@ -51,7 +51,6 @@ impl Default for SimulatedDisk {
 
 impl SimulatedDisk {
     /// An empty disk on which files of this many bytes in all have room.
-    #[must_use]
     pub fn new(capacity_bytes: u64) -> Self {
         Self {
             inner: Arc::new(Mutex::new(FileSystem {
@@ -62,7 +61,6 @@ impl SimulatedDisk {
     }
 
     /// The same for a file system that copies on write: what replaces something needs new room.
-    #[must_use]
     pub fn copying_on_write(capacity_bytes: u64) -> Self {
         let disk = Self::new(capacity_bytes);
         disk.inner.lock().copies_on_write = true;
@@ -89,7 +87,6 @@ impl SimulatedDisk {
 
     /// The disk as found after a loss of power now. Which unsynced pages and names survive
     /// follows from the seed. The old disk and its open files fail from here on.
-    #[must_use]
     pub fn power_loss(&self, seed: u64) -> Self {
         let mut inner = self.inner.lock();
         inner.operations_left = Some(0);
@@ -120,7 +117,6 @@ impl SimulatedDisk {
 
     /// The disk as found by the next process after a kill: everything written is there, synced or
     /// not. The old disk fails from here on.
-    #[must_use]
     pub fn process_killed(&self) -> Self {
         let mut inner = self.inner.lock();
         inner.operations_left = Some(0);

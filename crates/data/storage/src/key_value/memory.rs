@@ -49,7 +49,6 @@ impl MemoryStore {
     }
 
     /// How many changes a loss of power could take.
-    #[must_use]
     pub fn unflushed(&self) -> usize {
         self.inner.lock().since.len()
     }

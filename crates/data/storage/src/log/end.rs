@@ -26,7 +26,6 @@ impl LogEnd {
 
 impl Log {
     /// The end of the last sync.
-    #[must_use]
     pub fn end(&self) -> LogEnd {
         LogEnd(Position(self.shared.synced.load(Ordering::Relaxed)))
     }

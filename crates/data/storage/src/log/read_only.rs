@@ -52,7 +52,6 @@ impl ReadOnlyLog {
     }
 
     /// The indexes of the group's entries.
-    #[must_use]
     pub fn range(&self, group: GroupId) -> Range<u64> {
         self.groups.get(&group.0).map_or(0..0, |cell| {
             let state = cell.lock();
@@ -61,14 +60,12 @@ impl ReadOnlyLog {
     }
 
     /// The term of an entry.
-    #[must_use]
     pub fn term(&self, group: GroupId, index: u64) -> Option<u64> {
         let state = self.groups.get(&group.0)?.lock();
         state.slots.get(index).map(super::slots::Slot::term)
     }
 
     /// The commit index that was last [saved](super::Log::save_committed).
-    #[must_use]
     pub fn committed(&self, group: GroupId) -> Option<Bytes> {
         self.groups.get(&group.0)?.lock().committed.value.clone()
     }

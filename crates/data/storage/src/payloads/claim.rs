@@ -45,7 +45,6 @@ impl Claim {
     }
 
     /// The directory of the files.
-    #[must_use]
     pub const fn dir(&self) -> &PayloadDir {
         &self.dir
     }
@@ -75,7 +74,6 @@ impl Claim {
     }
 
     /// The path of a file.
-    #[must_use]
     pub fn path(&self, number: u32) -> PathBuf {
         self.dir.path_of(&self.name, number)
     }

@@ -80,19 +80,16 @@ impl PayloadFiles {
     }
 
     /// A reader that needs no lock.
-    #[must_use]
     pub fn reader(&self) -> PayloadReader {
         PayloadReader::new(self.claim.clone())
     }
 
     /// The length of all files.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.files.values().map(|usage| usage.bytes).sum()
     }
 
     /// The live bytes of one file.
-    #[must_use]
     pub fn live_bytes(&self, file: u32) -> u64 {
         self.files.get(&file).map_or(0, |usage| usage.live_bytes)
     }
@@ -158,7 +155,6 @@ impl PayloadFiles {
     }
 
     /// The files whose live records are worth moving, those with the most dead bytes first.
-    #[must_use]
     pub fn sparse(&self) -> Vec<u32> {
         let mut sparse = Vec::from_iter(&self.files);
         sparse.retain(|(_, it)| it.live_bytes * 100 < it.bytes * Self::LIVE_PERCENT_MIN);
@@ -167,7 +163,6 @@ impl PayloadFiles {
     }
 
     /// Whether a file has no live record.
-    #[must_use]
     pub fn has_unused(&self) -> bool {
         self.files.values().any(|usage| usage.live_bytes == 0)
     }
@@ -188,7 +183,6 @@ impl PayloadFiles {
     }
 
     /// The files with dead bytes that may not be zero.
-    #[must_use]
     pub fn uncleared(&self) -> Vec<u32> {
         let files = self.files.iter();
         let files =

@@ -32,7 +32,6 @@ impl PayloadReader {
     }
 
     /// Whether the file with this number is known not to exist. Blocks.
-    #[must_use]
     pub fn is_missing(&self, file: u32) -> bool {
         matches!(self.claim.path(file).try_exists(), Ok(false))
     }

@@ -52,7 +52,6 @@ pub struct ShardFiles(Claim);
 
 impl ShardFiles {
     /// The files that belong to the owner of these payload files.
-    #[must_use]
     pub fn beside(payloads: &Claim) -> Self {
         let mut claim = payloads.clone();
         claim.dir = claim.dir.sibling(DIRECTORY);
@@ -60,7 +59,6 @@ impl ShardFiles {
     }
 
     /// The path of a file.
-    #[must_use]
     pub fn path(&self, file: ShardFile) -> PathBuf {
         self.0.path(file.number)
     }

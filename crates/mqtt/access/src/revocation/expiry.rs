@@ -63,7 +63,6 @@ fn up_to(order: &Order, time: u64) -> impl Iterator<Item = Digest> {
 impl Tables {
     /// The next change that the leader proposes, if one is due. The clock must be read after the
     /// tables have reached their revision. No token is valid for more than `validity_s`.
-    #[must_use]
     pub fn revocation_upkeep(
         &self,
         earlier_ms: u64,

@@ -34,7 +34,6 @@ pub enum Login {
 
 impl Authenticator {
     /// The anonymous access of a listener. `allow_anonymous` and `is_loopback` are as in a [`Request`](super::Request).
-    #[must_use]
     pub fn anonymous_access(
         &self,
         policy: &Policy,
@@ -51,7 +50,6 @@ impl Authenticator {
     }
 
     /// The best outcome that [`authenticate`](Self::authenticate) could return.
-    #[must_use]
     pub fn login(&self, policy: &Policy, user: Option<&str>, anonymous: AnonymousAccess) -> Login {
         let takes_anonymous = anonymous != AnonymousAccess::Refused;
         match user {

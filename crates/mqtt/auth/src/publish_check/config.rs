@@ -116,7 +116,6 @@ impl PublishCheckConfig {
     }
 
     /// The files that are in use, with the settings that name them.
-    #[must_use]
     pub fn files(&self) -> Vec<(&'static str, PathBuf)> {
         let files = [
             ("publish_check.token_file", &self.token_file),

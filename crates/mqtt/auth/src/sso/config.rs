@@ -54,7 +54,6 @@ magpie_config::settings! {
 
 impl SsoConfig {
     /// The audience of operators' tokens.
-    #[must_use]
     pub fn effective_audience(&self) -> Option<&String> {
         self.audience.as_ref().or(self.client_id.as_ref())
     }

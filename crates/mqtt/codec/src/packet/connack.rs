@@ -195,7 +195,6 @@ fn from_return_code(code: u8) -> Result<ReasonCode, Fault> {
 
 impl ReasonCode {
     /// The nearest CONNACK return code of MQTT 3.1 and 3.1.1. An error without an equivalent becomes 3 if it may be transient, and 5 otherwise.
-    #[must_use]
     pub const fn return_code(self) -> u8 {
         match self {
             Self::UnsupportedProtocolVersion => 1,

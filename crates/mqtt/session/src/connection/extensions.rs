@@ -39,7 +39,6 @@ impl Connection {
     }
 
     /// The topic of a PUBLISH that was not handled yet, also if it has only an alias. The caller can tell a request by it.
-    #[must_use]
     pub fn topic_of<'a>(&'a self, publish: &'a Publish) -> Option<&'a TopicName> {
         match (&publish.topic, &self.state) {
             (None, State::Established(it)) => it.aliases_in.get(publish.topic_alias?),
@@ -55,25 +54,21 @@ impl Connection {
     }
 
     /// Whether the client gets the notices of its user's chats.
-    #[must_use]
     pub fn listens_to_chats(&self) -> bool {
         matches!(&self.state, State::Established(it) if it.listens_to_chats)
     }
 
     /// Whether the client gets a notice at the end of each replay.
-    #[must_use]
     pub fn wants_live(&self) -> bool {
         matches!(&self.state, State::Established(it) if it.terms.wants_live)
     }
 
     /// Whether the client gets a notice at the end of its retained and of its queued messages.
-    #[must_use]
     pub fn wants_caught_up(&self) -> bool {
         matches!(&self.state, State::Established(it) if it.terms.wants_caught_up)
     }
 
     /// Whether the connection has resumed a stored session.
-    #[must_use]
     pub fn is_resumed(&self) -> bool {
         matches!(&self.state, State::Established(it) if it.is_resumed)
     }

@@ -340,7 +340,6 @@ impl Established {
 
 impl Delivery {
     /// Whether its smallest PUBLISH, without topic alias and message id, exceeds a client's Maximum Packet Size.
-    #[must_use]
     pub fn exceeds(&self, packet_bytes_max: u32) -> bool {
         let header = PublishHeader {
             qos: self.qos,

@@ -10,21 +10,18 @@ use super::Established;
 use crate::{Note, Subscription};
 
 /// The share group that `filter` also stands for, if it has the prefix `$queue/`.
-#[must_use]
 pub fn queue_group(filter: &TopicFilter) -> Option<TopicFilter> {
     let rest = filter.as_str().strip_prefix("$queue/")?;
     TopicFilter::try_from(format!("$share/$queue/{rest}")).ok()
 }
 
 /// Whether two consecutive subscriptions are those of one `$queue/` filter.
-#[must_use]
 pub fn is_queue_pair(literal: &Subscription, group: &Subscription) -> bool {
     queue_group(&literal.filter).is_some_and(|it| it == group.filter)
 }
 
 /// Whether this Reason Code of the literal subscription refuses the whole filter. A client can do
 /// without one that it may never have, but after any other failure it would wait in vain.
-#[must_use]
 pub fn refuses_queue(reason: ReasonCode) -> bool {
     let is_unavailable = matches!(
         reason,

@@ -33,7 +33,6 @@ const LONG_FILTERS_BYTES_MAX: usize = 8 << 20;
 const PENDING_FILTER_BYTES: usize = 256;
 
 /// Whether the filter's share name asks its group to keep the messages of each topic in order.
-#[must_use]
 pub fn is_in_order(filter: &TopicFilter) -> bool {
     let name = filter.share_name();
     name.is_some_and(|name| name.ends_with(IN_ORDER_BY_NAME))

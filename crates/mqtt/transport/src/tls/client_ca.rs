@@ -86,13 +86,11 @@ impl ClientCaFiles {
 
 impl ClientVerifier {
     /// The content of its files.
-    #[must_use]
     pub const fn cas(&self) -> &ClientCas {
         &self.cas
     }
 
     /// See [`ClientCas::digest`].
-    #[must_use]
     pub const fn digest(&self) -> u32 {
         self.digest
     }

@@ -47,7 +47,6 @@ pub fn why_certificate_refused(error: &io::Error) -> Option<&'static str> {
 }
 
 /// Whether the client has offered only ALPN names that the listener does not accept.
-#[must_use]
 pub fn is_alpn_refused(error: &io::Error) -> bool {
     let error = error.get_ref().and_then(|it| it.downcast_ref::<Error>());
     matches!(error, Some(Error::NoApplicationProtocol))

@@ -54,7 +54,6 @@ impl Default for TicketKeys {
 
 impl TicketKeys {
     /// All keys, for another node to [merge](Self::merge). Each is its name, its secret, and its remaining seconds as a big-endian `u32`.
-    #[must_use]
     pub fn export(&self, now: Instant) -> Vec<u8> {
         self.current(now);
         let mut keys = self.keys.write();

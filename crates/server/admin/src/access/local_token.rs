@@ -19,7 +19,6 @@ const READ_WITHIN: Duration = Duration::from_secs(5);
 const TOKEN_CHARS: usize = 32;
 
 /// The token of the node that listens at a loopback `HOST:PORT`, if it gives this user one.
-#[must_use]
 pub fn local_token(address: &str) -> Option<String> {
     let fetch = |address| {
         let stream = net::UnixStream::connect_addr(&socket_of(address).ok()?).ok()?;

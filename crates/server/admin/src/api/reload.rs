@@ -63,7 +63,6 @@ pub struct ReloadedNode {
 
 impl ReloadReport {
     /// One sentence with all failures, if there are any.
-    #[must_use]
     pub fn error(&self) -> Option<String> {
         let failed = |it: &ReloadedNode| Some(format!("{}: {}", it.node, it.result.error()?));
         let mut errors = Vec::from_iter(self.nodes.iter().filter_map(failed));

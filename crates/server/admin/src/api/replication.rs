@@ -105,7 +105,6 @@ pub struct ReplicationChange {
 
 impl ReplicationChange {
     /// Why the change from the factor `from` needs `confirm`, if it does.
-    #[must_use]
     pub fn risk(&self, from: u8) -> Option<String> {
         let to = self.factor;
         let effect = match to.saturating_sub(1) / 2 {

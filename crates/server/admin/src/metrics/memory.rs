@@ -53,7 +53,6 @@ impl MemoryUse {
     }
 
     /// The name and size of each part, the largest first.
-    #[must_use]
     pub fn parts(&self) -> [(&'static str, u64); 5] {
         let mut parts = [
             ("state", self.state_bytes),
@@ -67,7 +66,6 @@ impl MemoryUse {
     }
 
     /// The use as a percentage of the limit, rounded down.
-    #[must_use]
     pub fn percent(&self) -> u64 {
         self.used_bytes.saturating_mul(100) / self.limit_bytes.max(1)
     }

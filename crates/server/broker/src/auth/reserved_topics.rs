@@ -5,7 +5,6 @@ use magpie_session::{CAUGHT_UP_TOPIC, chat_topic, history_topic, timeline_topic}
 
 /// Whether only nodes may publish to `topic`. The exception is a bridge's state: see [`bridge_of`].
 #[inline]
-#[must_use]
 pub fn is_reserved(topic: &TopicName) -> bool {
     let text = topic.as_str();
     topic.is_dollar()
@@ -18,7 +17,6 @@ pub fn is_reserved(topic: &TopicName) -> bool {
 /// Whether a message to `topic` is a request to `$history/`, `$chats/` or `$timeline/`. Most topics
 /// cost one comparison.
 #[inline]
-#[must_use]
 pub fn is_request(topic: &str) -> bool {
     let prefixes = [history_topic, chat_topic, timeline_topic];
     topic.starts_with('$') && prefixes.iter().any(|it| it(topic).is_some())

@@ -25,7 +25,6 @@ pub enum ListenerFiles {
 
 impl ListenerFiles {
     /// Each file, with the key of the setting that names it.
-    #[must_use]
     pub fn settings(&self) -> Vec<(String, PathBuf)> {
         let (section, files) = match self {
             Self::Certificate(it) => (
@@ -50,7 +49,6 @@ impl ListenerFiles {
     }
 
     /// Whether these are the certificate and the key of the top level, which HTTPS uses too.
-    #[must_use]
     pub fn is_server_certificate(&self) -> bool {
         matches!(self, Self::Certificate(it) if it.section.is_empty())
     }
@@ -58,7 +56,6 @@ impl ListenerFiles {
 
 impl Config {
     /// All MQTT listeners, beginning with those of the top level.
-    #[must_use]
     pub fn endpoints(&self) -> Vec<Endpoint> {
         let named = self.listeners.iter();
         let mut endpoints = self.listener.endpoints();
@@ -88,7 +85,6 @@ impl Config {
     }
 
     /// The TLS files of all listeners, each once.
-    #[must_use]
     pub fn listener_files(&self) -> Vec<ListenerFiles> {
         let mut all = Vec::new();
         let mut add = |files| {

@@ -113,7 +113,6 @@ impl NamedListener {
     }
 
     /// Whether the listener uses the certificate and the key of the top level.
-    #[must_use]
     pub const fn inherits_certificate(&self) -> bool {
         self.transport.has_tls() && self.tls_cert.is_none() && self.tls_key.is_none()
     }
@@ -248,7 +247,6 @@ impl NamedListener {
     }
 
     /// Whether proxies can name clients, whose keys the node then never sees.
-    #[must_use]
     pub const fn takes_names_from_proxies(&self) -> bool {
         !self.proxy_certificates_from.is_empty()
     }

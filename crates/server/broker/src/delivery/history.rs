@@ -157,7 +157,6 @@ pub(crate) fn unavailable(error: Error) -> Failure {
 }
 
 /// Parses Unix time in milliseconds, or an RFC 3339 time with any offset.
-#[must_use]
 pub fn parse_time_ms(text: &str) -> Option<u64> {
     text.parse().ok().or_else(|| {
         let time: jiff::Timestamp = text.parse().ok()?;

@@ -6,7 +6,6 @@ pub struct Search(String);
 
 impl Search {
     /// Searches for `text`; an empty one is found everywhere.
-    #[must_use]
     pub fn new(text: &str) -> Self {
         Self(fold(text))
     }

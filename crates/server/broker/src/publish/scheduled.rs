@@ -71,7 +71,6 @@ impl Purpose {
 
 /// Whether `topic` asks for a scheduled message.
 #[inline]
-#[must_use]
 pub fn is_scheduled(topic: &TopicName) -> bool {
     topic.is_dollar() && topic.as_str().starts_with(PREFIX)
 }

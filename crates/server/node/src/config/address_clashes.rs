@@ -49,7 +49,6 @@ impl AddressClashes {
 }
 
 /// Whether two listeners compete for connections. One on `[::]` takes those of IPv4 too.
-#[must_use]
 pub fn addresses_overlap(one: SocketAddr, other: SocketAddr) -> bool {
     let covers = |wide: IpAddr, narrow: IpAddr| {
         wide == narrow || (wide.is_unspecified() && (wide.is_ipv6() || narrow.is_ipv4()))

@@ -33,7 +33,6 @@ const SECRET_VARIABLES: [&str; 2] = ["MAGPIE_CLUSTER_SECRET", "MAGPIE_API_TOKEN"
 const HIDDEN: &str = "<hidden>";
 
 /// One line of TOML for each setting, with its origin in a comment. `config` was loaded from `layers`.
-#[must_use]
 pub fn effective_settings(layers: &Layers, config: &NodeConfig) -> String {
     let (merged, _) = layers::merge(layers);
     let effective = keys::to_json(&with_derived(&merged.settings, config));

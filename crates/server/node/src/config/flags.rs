@@ -18,7 +18,6 @@ pub struct ConfigArgs {
 
 impl ConfigArgs {
     /// No flags: only `MAGPIE_CONFIG` can name a file.
-    #[must_use]
     pub fn from_environment() -> Self {
         Self {
             file: std::env::var_os("MAGPIE_CONFIG").map(PathBuf::from),
@@ -27,7 +26,6 @@ impl ConfigArgs {
     }
 
     /// The layers of this process: its files, its environment and these flags.
-    #[must_use]
     pub fn layers(self) -> Layers {
         Layers {
             defaults: std::env::var_os("MAGPIE_DEFAULTS").map(PathBuf::from),

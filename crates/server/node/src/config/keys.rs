@@ -68,7 +68,6 @@ pub(super) fn split_listener(path: &str) -> Option<(&str, &str)> {
 }
 
 /// The environment variable of a setting. A hyphen in a listener's name becomes an underscore.
-#[must_use]
 pub fn variable_of(path: &str) -> String {
     let name = path.replace('.', "__").replace('-', "_");
     format!("MAGPIE_{}", name.to_uppercase())

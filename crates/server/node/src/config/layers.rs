@@ -100,7 +100,6 @@ impl Layers {
     }
 
     /// The address of the HTTP server under these settings. Invalid settings are ignored.
-    #[must_use]
     pub fn http_listen(&self) -> String {
         merge(self).0.settings.http_listen.to_string()
     }
@@ -225,7 +224,6 @@ pub(super) fn typed_json(key: Key, value: &serde_json::Value) -> Result<serde_js
 }
 
 /// The key that an environment variable sets, even if there is no such key; `None` if the variable is not a setting.
-#[must_use]
 pub fn key_of_variable(name: &str, text: &str) -> Option<String> {
     let entry = variable(&(name.to_owned(), text.to_owned()))?;
     Some(entry.key)

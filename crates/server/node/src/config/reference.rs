@@ -107,7 +107,6 @@ const SECTIONS: [(&str, &str); 12] = [
 ];
 
 /// The configuration reference, in Markdown.
-#[must_use]
 pub fn reference() -> String {
     let mut page = INTRODUCTION.to_owned();
     page.push_str(

@@ -26,7 +26,6 @@ pub(crate) fn read(path: &Path, problems: &mut Vec<Problem>) -> Vec<Entry> {
 }
 
 /// The value of a key in a file, for `magpie dev`. Empty if it is not a string; `None` if the key is absent or the file is unreadable.
-#[must_use]
 pub fn value_in(path: &Path, key: &str) -> Option<String> {
     let mut entries = read(path, &mut Vec::new()).into_iter();
     let entry = entries.find(|entry| entry.key == key)?;
@@ -35,7 +34,6 @@ pub fn value_in(path: &Path, key: &str) -> Option<String> {
 }
 
 /// The keys and values of the named listeners' addresses in a file, for `magpie dev`.
-#[must_use]
 pub fn listener_addresses_in(path: &Path) -> Vec<(String, String)> {
     let address = |entry: Entry| {
         keys::split_listener(&entry.key).filter(|(_, name)| *name == "listen")?;

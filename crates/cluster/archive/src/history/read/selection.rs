@@ -100,7 +100,6 @@ pub struct HistoryPage {
 
 impl HistorySelection {
     /// The oldest `limit` messages of a filter.
-    #[must_use]
     pub fn new(filter: TopicFilter, limit: u32) -> Self {
         Self {
             filter,
@@ -129,7 +128,6 @@ impl HistorySelection {
     }
 
     /// The oldest `limit` messages of a topic, [for an erasure](Self::is_for_erasure).
-    #[must_use]
     pub fn for_erasure(topic: &TopicName, limit: u32) -> Self {
         Self {
             is_for_erasure: true,

@@ -18,7 +18,6 @@ pub struct ReplicaMemory {
 
 impl ReplicaMemory {
     /// Each part by its name in the metrics.
-    #[must_use]
     pub const fn parts(&self) -> [(&'static str, u64); 7] {
         [
             ("sessions", self.state.sessions),
@@ -32,7 +31,6 @@ impl ReplicaMemory {
     }
 
     /// The used part of the share. Growth is refused at about 1.
-    #[must_use]
     pub fn used(&self) -> Option<f64> {
         let share = self.share?;
         let state = self.state.total();
@@ -41,7 +39,6 @@ impl ReplicaMemory {
     }
 
     /// Whether the replica is small, so that only other partitions can have filled its share.
-    #[must_use]
     pub fn is_small(&self) -> bool {
         let share = self.share;
         share.is_some_and(|it| it.used(self.state.total(), self.index) < it.equal / 2)

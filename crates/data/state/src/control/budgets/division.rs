@@ -34,7 +34,6 @@ impl Division {
 
     /// The share of the replica that uses this much. It is empty if no memory is free, so that the
     /// partition only [keeps what it has](MemoryShare::after).
-    #[must_use]
     pub fn share(&self, used: u64) -> MemoryShare {
         let weighted = u128::from(self.free) * u128::from(demand(self.equal, used));
         let headroom = (weighted / self.demands.max(1)) as u64;

@@ -33,7 +33,6 @@ impl Requirement {
 
 impl ControlCommand {
     /// The oldest data format in which this command may be proposed.
-    #[must_use]
     pub fn version(&self) -> Version {
         self.format()
     }

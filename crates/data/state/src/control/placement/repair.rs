@@ -34,7 +34,6 @@ pub enum Obstacle {
 
 impl Obstacle {
     /// The advice for the operator.
-    #[must_use]
     pub const fn remedy(self) -> &'static str {
         match self {
             Self::Memory => "add a node, or raise memory_max",
@@ -63,13 +62,11 @@ impl fmt::Display for Obstacle {
 }
 
 /// The partitions that will still lack a replica at the end of the plan, in ascending order.
-#[must_use]
 pub fn unplaced(state: &ControlState, observed: &Observed) -> Vec<Unplaced> {
     Planner::new(state, observed, None).finish_repairs()
 }
 
 /// The partitions whose replica on `node` would fit nowhere after its removal, in ascending order.
-#[must_use]
 pub fn unplaced_without(state: &ControlState, observed: &Observed, node: NodeId) -> Vec<Unplaced> {
     let at_rest = Observed {
         capacities: observed.capacities.clone(),

@@ -98,19 +98,16 @@ impl HistoryState {
     }
 
     /// The parts of the log in which a rule has stored QoS 0 messages.
-    #[must_use]
     pub fn qos0_of(&self, rule: &HistoryRule) -> Periods {
         self.qos0.of(rule.id)
     }
 
     /// The [revision](HistoryRules::revision) of the rules that are in force here.
-    #[must_use]
     pub const fn revision(&self) -> u64 {
         self.rules.revision
     }
 
     /// The history that is still to be restored.
-    #[must_use]
     pub const fn awaited(&self) -> Option<AwaitedHistory> {
         self.awaited
     }
@@ -243,7 +240,6 @@ impl HistoryState {
 
 impl HistoryExtent {
     /// All messages above a floor.
-    #[must_use]
     pub const fn above(floor: HistoryFloor) -> Self {
         Self {
             floor,
@@ -253,7 +249,6 @@ impl HistoryExtent {
     }
 
     /// The first millisecond in which the floor has taken no message of `rule`.
-    #[must_use]
     pub const fn kept_from_ms(&self, rule: &HistoryRule) -> u64 {
         if self.floor.time_ms > rule.created_ms {
             self.floor.time_ms.saturating_add(1)
@@ -297,7 +292,6 @@ impl HistoryExtent {
 
 impl HistoryGap {
     /// The gap of a range. `next_ms` is the time of a message behind it, if one is known.
-    #[must_use]
     pub fn new(above: Position, upto: Position, next_ms: Option<u64>, now_ms: u64) -> Self {
         let until_ms = next_ms.map_or(now_ms, |it| now_ms.min(it.saturating_add(DISORDER_MS_MAX)));
         Self {

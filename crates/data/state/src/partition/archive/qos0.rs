@@ -26,13 +26,11 @@ pub(crate) struct Qos0Periods(BTreeMap<u64, Periods>);
 
 impl Periods {
     /// Whether the option was set at this log index.
-    #[must_use]
     pub fn contains(&self, index: u64) -> bool {
         self.0.iter().any(|period| period.contains(&index))
     }
 
     /// Whether the option was never set.
-    #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -25,7 +25,6 @@ pub struct SeriesSpec {
 
 impl SeriesSpec {
     /// Whether the series includes a message to `topic` in the log entry `index`.
-    #[must_use]
     pub fn takes(&self, index: u64, topic: &TopicName, is_qos0: bool) -> bool {
         (!is_qos0 || self.qos0.contains(index))
             && self.filters.iter().any(|filter| filter.matches(topic))
@@ -35,7 +34,6 @@ impl SeriesSpec {
 
 impl PartitionState {
     /// The series of all history rules and sinks.
-    #[must_use]
     pub fn series(&self) -> Vec<SeriesSpec> {
         let of_rules = self.history.rules().map(|(rule, extent)| SeriesSpec {
             id: rule.id,
@@ -49,7 +47,6 @@ impl PartitionState {
     }
 
     /// Whether there is a history rule or a sink.
-    #[must_use]
     pub fn has_series(&self) -> bool {
         self.history.has_rules() || !self.sinks.all().is_empty()
     }

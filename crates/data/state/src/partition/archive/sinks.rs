@@ -144,26 +144,22 @@ pub struct Sinks {
 
 impl Sinks {
     /// The sinks that are in force here.
-    #[must_use]
     pub fn all(&self) -> &[SinkProgress] {
         &self.sinks
     }
 
     /// Looks up a sink by its id.
-    #[must_use]
     pub fn get(&self, id: u64) -> Option<&SinkProgress> {
         self.sinks.iter().find(|sink| sink.id == id)
     }
 
     /// The messages that a sink has not sent.
-    #[must_use]
     pub fn omissions(&self, id: u64) -> SinkOmissions {
         let known = self.omissions.iter().find(|it| it.0 == id);
         known.map(|it| it.1).unwrap_or_default()
     }
 
     /// The [revision](SinkRules::revision) of the sinks that are in force here.
-    #[must_use]
     pub const fn revision(&self) -> u64 {
         self.revision
     }
@@ -285,19 +281,16 @@ impl Sinks {
 
 impl SinkProgress {
     /// The id of the series with its backlog, which no history rule has.
-    #[must_use]
     pub const fn series_id(&self) -> u64 {
         1 << 63 | self.id
     }
 
     /// The id of the sink that a series belongs to; `None` for the series of a history rule.
-    #[must_use]
     pub const fn sink_of_series(series: u64) -> Option<u64> {
         series.checked_sub(1 << 63)
     }
 
     /// Whether it has yet to deliver history.
-    #[must_use]
     pub const fn is_reading_history(&self) -> bool {
         self.cursor.done < self.start
     }
@@ -334,7 +327,6 @@ impl SinkProgress {
 
 impl SinkCursor {
     /// The cursor after all messages up to a log index.
-    #[must_use]
     pub const fn after(done: u64) -> Self {
         Self { done, window: None }
     }

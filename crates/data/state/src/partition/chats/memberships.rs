@@ -377,7 +377,6 @@ impl MembershipHandler<'_> {
 
 impl TopicMemberships {
     /// The number of topic memberships.
-    #[must_use]
     pub const fn count(&self) -> usize {
         self.users.count()
     }
@@ -399,7 +398,6 @@ impl TopicMemberships {
     }
 
     /// The rows of a user who has these memberships. A restore derives the directory from them.
-    #[must_use]
     pub fn rows_of(user: &str, memberships: Vec<TopicMembership>) -> Vec<Row> {
         User::with(user, memberships).page_rows().collect()
     }
@@ -412,7 +410,6 @@ impl TopicMemberships {
     }
 
     /// Lists up to `limit` memberships of a user, ordered by filter, after the filter `after`.
-    #[must_use]
     pub fn of_user(&self, user: &str, after: &str, limit: usize) -> Vec<TopicMembership> {
         let Some(user) = self.users.get(user) else {
             return Vec::new();
@@ -428,7 +425,6 @@ impl TopicMemberships {
     }
 
     /// Lists up to `limit` memberships of exactly this filter, ordered by user, after the user `after`.
-    #[must_use]
     pub fn of_filter(&self, filter: &str, after: &str, limit: usize) -> Vec<TopicMembership> {
         let found = self.users.with_filter(filter, after).take(limit);
         found
@@ -438,7 +434,6 @@ impl TopicMemberships {
 
     /// Lists up to `limit` of all memberships, after the one of this user and filter, which need
     /// not exist. Empty names begin the list. Its order is the same on all replicas.
-    #[must_use]
     pub fn all_after(&self, user: &str, filter: &str, limit: usize) -> Vec<TopicMembership> {
         let found = self.users.ordered_from(user).flat_map(|it| {
             let after = if *it.name == *user { filter } else { "" };
@@ -448,13 +443,11 @@ impl TopicMemberships {
     }
 
     /// The revision of the newest change of a topic membership.
-    #[must_use]
     pub const fn revision(&self) -> Position {
         self.revision
     }
 
     /// The revision up to which all changes are in effect on every session and connection.
-    #[must_use]
     pub const fn confirmed_revision(&self) -> Position {
         self.confirmed
     }

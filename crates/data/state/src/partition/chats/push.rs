@@ -78,19 +78,16 @@ const QUEUED: u8 = 2;
 
 impl PartitionState {
     /// The progress of this partition's push events; `None` while they are off.
-    #[must_use]
     pub const fn push_cursor(&self) -> Option<&PushCursor> {
         self.push_cursors.events.as_ref()
     }
 
     /// The progress of its withdrawals.
-    #[must_use]
     pub const fn push_cursors(&self) -> &PushCursors {
         &self.push_cursors
     }
 
     /// Whether an erasure up to this position must stay pending, because it may need a withdrawal.
-    #[must_use]
     pub fn awaits_withdrawal(&self, upto: Position) -> bool {
         let next = |cursor: &PushCursor| self.pending_erasures().above(cursor.after).next();
         let next = self.push_cursors.withdrawals.as_ref().and_then(next);

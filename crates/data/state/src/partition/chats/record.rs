@@ -351,20 +351,17 @@ impl Wire for TopicMembership {
 
 impl TopicMembership {
     /// The position up to which the user has read this chat.
-    #[must_use]
     pub fn read(&self) -> Position {
         self.marker.read_since(&self.start)
     }
 
     /// The highest position that the user has marked while it had the option `receipts`. Other
     /// members may see only this one. It is [`Position::START`] if there is none.
-    #[must_use]
     pub fn receipt(&self) -> Position {
         self.marker.receipt(self.options)
     }
 
     /// The position at which the user has joined this chat.
-    #[must_use]
     pub fn joined(&self) -> Position {
         Marker::default().read_since(&self.start)
     }
@@ -389,7 +386,6 @@ impl TopicMembership {
     }
 
     /// Encodes a list for another node.
-    #[must_use]
     pub fn encode_list(list: &[Self]) -> Bytes {
         let mut out = BytesMut::new();
         put_list(&mut out, list);
@@ -407,7 +403,6 @@ impl TopicMembership {
 
 impl VisibleHistory {
     /// The reverse of `as u8`.
-    #[must_use]
     pub fn from_u8(number: u8) -> Option<Self> {
         [Self::None, Self::Joined, Self::All]
             .get(usize::from(number))
@@ -435,7 +430,6 @@ impl Marker {
     }
 
     /// The position up to which the user has cleared the chat, if ever.
-    #[must_use]
     pub fn cleared_upto(self) -> Option<Position> {
         (self.cleared > Position::START).then_some(self.cleared)
     }

@@ -168,7 +168,6 @@ impl Wire for Attached {
 
 impl Outcome {
     /// Whether every record was accepted without a result of its own.
-    #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.refused.is_empty()
             && self.duplicates.is_empty()
@@ -184,7 +183,6 @@ impl Outcome {
     }
 
     /// The ordinals of the records that readers of the log must skip, ascending.
-    #[must_use]
     pub fn skipped(&self) -> Vec<u32> {
         let mut ordinals = self.refused.clone();
         ordinals.extend(&self.duplicates);
@@ -253,7 +251,6 @@ const DUPLICATE_AT: u8 = 8;
 
 impl PartitionAnswer {
     /// Encodes the answer for a proposer on another node.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         match self {

@@ -9,7 +9,6 @@ use crate::partition::PartitionState;
 impl PartitionState {
     /// Every node incarnation that the state refers to: those that have written, that hold connections or share group members, or that a
     /// fence waits for. The leader uses it to find all incarnations that it must end.
-    #[must_use]
     pub fn holders(&self) -> HashSet<NodeIncarnation> {
         // An open row of `connections` belongs to an attachment or to a predecessor.
         let writers = self.streams.live().chain(self.sessions.cohorts.streams());

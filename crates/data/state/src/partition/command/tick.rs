@@ -7,7 +7,6 @@ use crate::partition::{PartitionState, TICK_MS_MAX};
 impl PartitionState {
     /// Whether a session timer, an idempotency key, a cleared topic or a history quota needs the
     /// clock to [advance](PartitionCommand::Tick).
-    #[must_use]
     pub fn has_timers(&self) -> bool {
         self.sessions.has_timers()
             || !self.keys.is_empty()

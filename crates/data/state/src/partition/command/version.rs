@@ -11,7 +11,6 @@ use crate::{HistoryRule, Version};
 impl PartitionCommand {
     /// The oldest data format that has this command. Applying it raises the partition to that
     /// format, so a released result must never change.
-    #[must_use]
     pub fn version(&self) -> Version {
         self.format()
     }

@@ -82,13 +82,11 @@ impl KnownErasures {
     }
 
     /// The test for messages.
-    #[must_use]
     pub const fn filter(&self) -> &DigestFilter {
         &self.filter
     }
 
     /// The number of erasures of messages above a position.
-    #[must_use]
     pub fn count_above(&self, above: Position) -> usize {
         self.all
             .values()

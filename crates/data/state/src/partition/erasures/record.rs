@@ -70,7 +70,6 @@ impl PartitionState {
 
     /// No erasure of messages above this position is missing from both the pending ones and the record. A copy of the partition from
     /// before it may have messages that were erased, and nothing identifies them any more.
-    #[must_use]
     pub fn unrecorded_erasure(&self) -> Position {
         self.erasure_record
             .unrecorded
@@ -78,7 +77,6 @@ impl PartitionState {
     }
 
     /// About the size that the record needs for the erasures that were pending at this time or are newer.
-    #[must_use]
     pub fn erasure_record_bytes_since(&self, time_ms: u64) -> u64 {
         let pages = self
             .erasure_record
@@ -98,7 +96,6 @@ impl PartitionState {
     }
 
     /// Whether [`TrimErasureRecord`](crate::partition::PartitionCommand::TrimErasureRecord) would drop anything.
-    #[must_use]
     pub fn exceeds_erasure_record(&self, limits: RecordLimits) -> bool {
         self.history.awaited().is_none() && !self.erasure_record.excess(limits).is_empty()
     }
@@ -134,19 +131,16 @@ impl PartitionState {
 
 impl ErasureRecord {
     /// A checkpoint that includes this log index has all pages of the record.
-    #[must_use]
     pub const fn changed_at(&self) -> u64 {
         self.changed_at
     }
 
     /// The size of the record.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.summaries.values().map(|it| it.bytes).sum()
     }
 
     /// Whether the record has dropped an erasure for lack of space that was pending at this time or is newer.
-    #[must_use]
     pub const fn has_overflowed_since(&self, time_ms: u64) -> bool {
         self.overflowed_ms >= time_ms
     }

@@ -42,7 +42,6 @@ impl ErasureTally {
 
 impl ErasureSums {
     /// Whether the times of all these erasures lie in a range.
-    #[must_use]
     pub fn are_within(&self, range_ms: &std::ops::Range<u64>) -> bool {
         let mut times = self.oldest_ms.iter().chain(&self.newest_ms);
         times.all(|it| range_ms.contains(it))

@@ -66,7 +66,6 @@ layout! { struct Connection { holder, details, has_ended, time_ms, cause: read_c
 
 impl PartitionState {
     /// The connections that are owed an event.
-    #[must_use]
     pub const fn connections(&self) -> &Connections {
         &self.connections
     }
@@ -133,14 +132,12 @@ impl PartitionState {
 
 impl Connections {
     /// Whether any event is due.
-    #[must_use]
     pub fn has_ended(&self) -> bool {
         !self.ended.is_empty()
     }
 
     /// The number of events that this replica has dropped at the limit since events were last
     /// [emitted](crate::partition::PartitionCommand::EmitConnectionEvents).
-    #[must_use]
     pub const fn dropped(&self) -> u64 {
         self.dropped
     }

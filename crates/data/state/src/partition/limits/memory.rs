@@ -33,7 +33,6 @@ pub struct StateMemory {
 
 impl StateMemory {
     /// The sum of all parts.
-    #[must_use]
     pub const fn total(&self) -> u64 {
         self.sessions + self.memberships + self.retained + self.scheduled + self.keys + self.pending
     }
@@ -105,13 +104,11 @@ enum Payer<'a> {
 
 impl PartitionState {
     /// The estimated memory of the state. It is the same on all replicas.
-    #[must_use]
     pub fn memory(&self) -> StateMemory {
         self.memory_by(&self.limits.weights)
     }
 
     /// The estimate that the state would have with other weights.
-    #[must_use]
     pub fn memory_by(&self, weights: &MemoryWeights) -> StateMemory {
         // A table whose rows name their users must also appear in `weight_of`.
         let Self {

@@ -26,7 +26,6 @@ pub struct MemoryShare {
 
 impl MemoryShare {
     /// The share of a partition that neither borrows nor lends.
-    #[must_use]
     pub const fn equal(bytes: u64) -> Self {
         Self {
             bytes,
@@ -37,14 +36,12 @@ impl MemoryShare {
     }
 
     /// The size from which the state refuses growth.
-    #[must_use]
     pub fn state_ceiling(self) -> u64 {
         let unclaimed = self.bytes.saturating_sub(self.index_claim);
         unclaimed.min(self.state_max)
     }
 
     /// The size from which the index refuses growth, beside a state of this size.
-    #[must_use]
     pub fn index_ceiling(self, state_bytes: u64) -> u64 {
         self.guarantee() + self.claimable(state_bytes)
     }
@@ -56,19 +53,16 @@ impl MemoryShare {
     }
 
     /// The part of its equal share that other partitions use.
-    #[must_use]
     pub const fn lent(self) -> u64 {
         self.equal.saturating_sub(self.bytes)
     }
 
     /// The memory that a state and an index of these sizes take from the share.
-    #[must_use]
     pub const fn used(self, state_bytes: u64, index_bytes: u64) -> u64 {
         state_bytes + index_bytes.saturating_sub(self.guarantee())
     }
 
     /// Whether two sizes differ by enough to replace one by the other in a Raft log.
-    #[must_use]
     pub const fn is_a_step(self, from: u64, to: u64) -> bool {
         from.abs_diff(to) > self.equal / STEP_DIVISOR
     }

@@ -10,7 +10,6 @@ use crate::Version;
 ///
 /// The counted limits, the ceiling of memory and the index of queued messages all use this rule.
 /// `apply` decides by it, so a change needs a new data format.
-#[must_use]
 pub const fn light_amount_max(heaviest: u64) -> u64 {
     heaviest / 2
 }

@@ -45,7 +45,6 @@ impl SharedLimit {
     ];
 
     /// The limit's name in the API.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::HistoryBytes => "history_bytes",
@@ -61,7 +60,6 @@ impl SharedLimit {
     }
 
     /// Whether its amounts are bytes.
-    #[must_use]
     pub const fn counts_bytes(self) -> bool {
         matches!(
             self,
@@ -81,7 +79,6 @@ pub struct HeavyUser {
 
 impl PartitionState {
     /// Lists up to `count` users, the heaviest first. It may visit every user of the partition.
-    #[must_use]
     pub fn heaviest(&self, limit: SharedLimit, count: usize) -> Vec<HeavyUser> {
         match limit {
             SharedLimit::HistoryBytes => top(sum(self.history_quota.users()), count),

@@ -100,7 +100,6 @@ impl MemoryWeights {
     };
 
     /// The weights that a leader commits. A test can make those of retained messages ten times too low.
-    #[must_use]
     pub fn to_commit() -> Self {
         let mut weights = Self::CURRENT;
         if magpie_failpoint::lies("memory.retained") {

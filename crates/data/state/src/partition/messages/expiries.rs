@@ -19,7 +19,6 @@ pub(crate) struct Expiries(Vec<(u64, u64)>);
 
 impl PartitionState {
     /// No message expires before this time, in Unix milliseconds, apart from those that an [erasure](crate::Erasure::Expired) already covers.
-    #[must_use]
     pub fn next_expiry_ms(&self) -> Option<u64> {
         self.expiries.0.first().map(|it| it.0)
     }

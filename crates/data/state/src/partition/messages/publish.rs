@@ -56,7 +56,6 @@ pub(crate) struct MessageHandler<'a> {
 impl PartitionState {
     /// The position of an earlier message that a publish would repeat: by its QoS 2 identifier and [digest](crate::partition::retry_digest), or by its
     /// idempotency key as it is stored.
-    #[must_use]
     pub fn first_attempt(
         &self,
         client: &ClientId,

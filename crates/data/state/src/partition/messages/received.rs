@@ -308,7 +308,6 @@ impl Layout {
 
 /// Length and CRC-32 of topic and payload; part of the stored format. Every replica computes it for every QoS 2 message, so it must be cheap.
 /// It need not resist forgery: a client can only collide with its own message.
-#[must_use]
 pub fn retry_digest(message: &Message) -> u64 {
     let mut crc = crc32fast::Hasher::new();
     // A topic name has no null character.

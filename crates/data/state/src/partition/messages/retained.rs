@@ -170,7 +170,6 @@ impl RetainedMessages {
     }
 
     /// Whether a topic has a retained message, which may have expired.
-    #[must_use]
     pub fn contains(&self, topic: &TopicName) -> bool {
         self.by_topic.contains_key(topic.as_str())
     }
@@ -300,7 +299,6 @@ impl RetainedMessages {
     }
 
     /// The earliest expiry time of a retained message, in milliseconds since the Unix epoch. It may be in the past.
-    #[must_use]
     pub fn next_expiry_ms(&self) -> Option<u64> {
         self.by_expiry.first().map(|(at, _)| *at)
     }
@@ -341,7 +339,6 @@ impl RetainedMessages {
     }
 
     /// The total size of the records of all retained messages, in bytes.
-    #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.holdings.total_bytes()
     }
@@ -359,20 +356,17 @@ impl RetainedMessages {
     }
 
     /// The number of messages that were not retained because a limit was reached, since this replica started.
-    #[must_use]
     pub const fn not_kept(&self) -> u64 {
         self.not_kept
     }
 
     /// The number of retained messages.
-    #[must_use]
     pub fn count(&self) -> usize {
         self.by_topic.len()
     }
 
     /// The number of retained messages that have expired by `now_ms`, but are still stored. They are
     /// few, except while a jump of the clocks is held.
-    #[must_use]
     pub fn count_expired(&self, now_ms: u64) -> usize {
         let expiries = self.by_expiry.iter();
         expiries.take_while(|(at, _)| *at <= now_ms).count()
@@ -380,7 +374,6 @@ impl RetainedMessages {
 
     /// Lists up to `limit` retained messages that match `filter`, after the topic `after`, ordered
     /// by topic. With a wildcard, this may examine every topic: use [`scan`](Self::scan) under a lock.
-    #[must_use]
     pub fn matching(
         &self,
         filter: &TopicFilter,
@@ -404,7 +397,6 @@ impl RetainedMessages {
 
     /// Returns true only if `filter` matches no retained message. It gives up after a few topics,
     /// so that a caller can test many filters under one lock.
-    #[must_use]
     pub fn has_none(&self, filter: &TopicFilter) -> bool {
         if filter.is_exact() || self.by_topic.is_empty() {
             return !self.by_topic.contains_key(filter.filter());
@@ -415,7 +407,6 @@ impl RetainedMessages {
 
     /// Scans `limit` retained messages after the topic `after`. Returns the topics of those that `owner` published, and where to continue.
     /// Messages stored in data format 1 have no owner.
-    #[must_use]
     pub fn owned(
         &self,
         owner: &str,

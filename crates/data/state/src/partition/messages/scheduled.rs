@@ -46,13 +46,11 @@ pub struct Schedule {
 
 impl Scheduled {
     /// Its topic and sender, without decoding it.
-    #[must_use]
     pub fn parts(&self) -> Archived<'_> {
         Archived::of_record(&self.record).expect("only publish records are stored")
     }
 
     /// The message as it was scheduled.
-    #[must_use]
     pub fn publish(&self) -> Publish {
         Publish::decode(&mut self.record.clone()).expect("only publish records are stored")
     }
@@ -79,13 +77,11 @@ impl Schedule {
     }
 
     /// The scheduled message that was added at a position, while it waits.
-    #[must_use]
     pub fn get(&self, position: Position) -> Option<&Scheduled> {
         self.by_position.get(&position)
     }
 
     /// The amount of all scheduled messages.
-    #[must_use]
     pub fn size(&self) -> ScheduleSize {
         ScheduleSize {
             messages: self.by_position.len() as u64,
@@ -94,7 +90,6 @@ impl Schedule {
     }
 
     /// The number of a user's scheduled messages.
-    #[must_use]
     pub fn count_of(&self, user: &str) -> u64 {
         self.holdings.count(user.as_bytes()).own
     }

@@ -61,7 +61,6 @@ impl OutboxNumbers {
     }
 
     /// The source and target of a lost batch, if there is one.
-    #[must_use]
     pub fn lost(&self) -> Option<(PartitionId, PartitionId)> {
         let mut removed = self.removed.iter();
         let lost = removed.find(|(pair, upto)| self.accepted.get(pair).unwrap_or(&0) < upto);

@@ -47,13 +47,11 @@ impl PartitionState {
     };
 
     /// The key of the row that holds the message at `position`, if it is kept.
-    #[must_use]
     pub fn message_row(position: Position) -> Vec<u8> {
         Self::MESSAGES.key(position)
     }
 
     /// The position in the key of a message row; `None` for any other key.
-    #[must_use]
     pub fn message_of_row(key: &[u8]) -> Option<Position> {
         Self::MESSAGES.position(key)
     }
@@ -74,7 +72,6 @@ fn summary(record: &Bytes) -> RecordSummary {
 }
 
 /// Lists the messages of a command that sessions may queue, in order. `skip` is the state's [`Skip`] for the command's index.
-#[must_use]
 pub fn queueable(
     command: &Bytes,
     append: &crate::partition::Append,
@@ -84,7 +81,6 @@ pub fn queueable(
 }
 
 /// As [`queueable`], with the QoS 0 messages that a [series](crate::partition::SeriesSpec::takes) may take.
-#[must_use]
 pub fn archivable(
     command: &Bytes,
     append: &crate::partition::Append,

@@ -37,7 +37,6 @@ impl Split {
     }
 
     /// Returns `None` unless `to` is [possible](Self::possible).
-    #[must_use]
     pub fn new(from: u16, to: u16) -> Option<Self> {
         let holders = vec![BTreeMap::new(); from.into()];
         Self::possible(from)
@@ -46,7 +45,6 @@ impl Split {
     }
 
     /// The number of partitions afterwards.
-    #[must_use]
     pub const fn partitions(&self) -> u16 {
         self.to
     }
@@ -60,7 +58,6 @@ impl Split {
 
     /// The new partition of a topic, client id or user name. `relative` is the parent or any of its children. A key that does not belong to
     /// that parent gets its first child.
-    #[must_use]
     pub fn child(&self, relative: PartitionId, key: &str) -> PartitionId {
         let (child, parent) = (partition_of(key, self.to), self.parent(relative));
         if self.parent(child) == parent {
@@ -71,7 +68,6 @@ impl Split {
     }
 
     /// The number of a new partition among the [children](Self::children) of its parent.
-    #[must_use]
     pub fn rank(&self, child: PartitionId) -> usize {
         usize::from(child.0 / self.from)
     }
@@ -93,7 +89,6 @@ impl Split {
     }
 
     /// Turns the restored states of all old partitions into those of the new ones, both in the order of their ids.
-    #[must_use]
     pub fn apply(&self, parents: Vec<PartitionState>) -> Vec<PartitionState> {
         if self.from == self.to {
             return parents;

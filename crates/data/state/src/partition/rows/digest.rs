@@ -16,7 +16,6 @@ pub struct Digest {
 
 impl PartitionState {
     /// The result of the last comparison; `None` if there was none since this replica started or installed a snapshot.
-    #[must_use]
     pub const fn digest(&self) -> Option<Digest> {
         self.digest
     }

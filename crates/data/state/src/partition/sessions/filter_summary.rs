@@ -50,13 +50,11 @@ struct ShapeCounts {
 
 impl FilterSummary {
     /// Describes the filters for which these sessions queue messages.
-    #[must_use]
     pub fn of(sessions: &Sessions) -> Self {
         sessions.interest.summary()
     }
 
     /// The summary that matches every topic.
-    #[must_use]
     pub fn everything() -> Self {
         Self(vec![FilterShape {
             levels: Vec::new(),
@@ -77,7 +75,6 @@ impl FilterSummary {
 
 impl HashedTopic {
     /// Hashes the levels that a summary can describe, and one more to tell that there are more.
-    #[must_use]
     pub fn new(topic: &TopicName) -> Self {
         Self(topic.levels().take(LEVELS_MAX + 1).map(hash).collect())
     }

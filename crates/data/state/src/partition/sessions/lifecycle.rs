@@ -304,7 +304,6 @@ impl Sessions {
     }
 
     /// Whether one command can detach all clients of this node incarnation.
-    #[must_use]
     pub fn ends_at_once(&self, stream: NodeIncarnation) -> bool {
         self.cohorts
             .held_by(stream)

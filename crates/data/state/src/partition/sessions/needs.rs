@@ -91,7 +91,6 @@ pub struct InflightSearch {
 
 impl<T: Tally> NeedsByFilter<T> {
     /// Begins without any tally.
-    #[must_use]
     pub fn new(partition: PartitionId) -> Self {
         Self {
             partition,
@@ -158,7 +157,6 @@ impl<T: Tally> NeedsByFilter<T> {
     }
 
     /// The approximate bytes of the tallies.
-    #[must_use]
     pub const fn memory(&self) -> usize {
         self.memory
     }
@@ -185,13 +183,11 @@ impl<T: Tally> NeedsByFilter<T> {
 
 impl Need<'_> {
     /// The user who owns the session.
-    #[must_use]
     pub fn user(&self) -> Option<&str> {
         self.session.owner.as_deref()
     }
 
     /// The position above which the subscription needs the messages.
-    #[must_use]
     pub fn above(&self) -> Position {
         let subscription = self.session.subscription(self.filter);
         let since = subscription.and_then(|it| it.since(self.partition));
@@ -199,7 +195,6 @@ impl Need<'_> {
     }
 
     /// See [`Recipients::awaits_progress`](super::Recipients::awaits_progress).
-    #[must_use]
     pub fn awaits_progress(&self, position: Position) -> bool {
         let place = (self.partition, position);
         is_unreported(self.cohorts, self.session, self.filter, place)
@@ -241,7 +236,6 @@ impl Tally for bool {
 
 impl NeedsRevision {
     /// The current revision of the needs for the messages of `partition`.
-    #[must_use]
     pub fn of(sessions: &Sessions, partition: PartitionId) -> Self {
         let floor = |stream| sessions.cohorts.floor(stream, partition);
         Self {
@@ -253,7 +247,6 @@ impl NeedsRevision {
 
     /// A hash that changes when the needs for the messages up to `upto` may have changed. Hashes of
     /// different replicas are not comparable, so the `term` of the replica's leadership is included.
-    #[must_use]
     pub fn digest(&self, term: u64, upto: Position) -> u64 {
         let floors = Vec::from_iter(self.floors_upto(upto));
         foldhash::quality::FixedState::default().hash_one((term, self.changes, floors))

@@ -43,7 +43,6 @@ pub struct Recipients<'a> {
 
 impl Recipients<'_> {
     /// Lists up to `limit` sessions after the client id `after` that have not acknowledged a message of `partition`, ordered by client id.
-    #[must_use]
     pub fn list(
         &self,
         partition: PartitionId,
@@ -100,7 +99,6 @@ impl Recipients<'_> {
 
     /// Whether a client may have acknowledged this message, and its node has not reported that far. The next report of that node settles it,
     /// and so does the end of its incarnation.
-    #[must_use]
     pub fn awaits_progress(
         &self,
         partition: PartitionId,

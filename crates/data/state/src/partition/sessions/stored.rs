@@ -82,7 +82,6 @@ impl StoredSession {
     }
 
     /// Encodes the session for another node.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u64_le(self.session.0);

@@ -24,7 +24,6 @@ impl From<Superseded> for SubscribeError {
 }
 
 /// Whether the client's session is this incarnation, and has a subscription with this filter.
-#[must_use]
 pub fn is_subscribed(sessions: &Sessions, client: &str, session: Epoch, filter: &str) -> bool {
     let known = sessions.table.get(client);
     known.is_some_and(|it| it.incarnation == session && it.position_of(filter).is_ok())

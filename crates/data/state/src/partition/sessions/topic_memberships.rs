@@ -16,7 +16,6 @@ use crate::{
 
 impl Sessions {
     /// The owners of the persistent ones among `limit` sessions, and the `from` for the next call.
-    #[must_use]
     pub fn persistent_owners(&self, from: u32, limit: usize) -> (Vec<Text>, Option<u32>) {
         let mut sessions = self.table.iter_from(from);
         let persistent = sessions

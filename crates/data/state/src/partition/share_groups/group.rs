@@ -77,19 +77,16 @@ impl ShareGroup {
     }
 
     /// The group's id, which differs from that of an earlier or later group of the same name.
-    #[must_use]
     pub const fn id(&self) -> ShareGroupId {
         self.id
     }
 
     /// `$share/{name}/{filter}`.
-    #[must_use]
     pub const fn filter(&self) -> &TopicFilter {
         &self.filter
     }
 
     /// The position up to which all messages were assigned, except in topics that are [behind](Self::behind). Later ones are in the log.
-    #[must_use]
     pub const fn next(&self) -> Position {
         self.next
     }
@@ -106,7 +103,6 @@ impl ShareGroup {
     }
 
     /// The number of messages that were assigned and are not done, including returned ones.
-    #[must_use]
     pub fn open_count(&self) -> usize {
         self.open.len()
     }
@@ -273,43 +269,36 @@ impl ShareMember {
     }
 
     /// The position of the record with which this member joined.
-    #[must_use]
     pub const fn id(&self) -> JoinId {
         self.id
     }
 
     /// The QoS granted to its subscription.
-    #[must_use]
     pub const fn qos(&self) -> QoS {
         self.qos
     }
 
     /// The member's session, if that is persistent.
-    #[must_use]
     pub const fn session(&self) -> Option<&ShareSession> {
         self.session.as_ref()
     }
 
     /// The connection that receives its messages; `None` while it is offline.
-    #[must_use]
     pub const fn at(&self) -> Option<ShareMemberId> {
         self.at
     }
 
     /// Whether its connection has declined a message as too large.
-    #[must_use]
     pub const fn has_declined(&self) -> bool {
         self.packet_bytes_max.is_some()
     }
 
     /// Whether its connection is stalled, and must not be assigned messages.
-    #[must_use]
     pub const fn is_paused(&self) -> bool {
         self.is_paused
     }
 
     /// The number of its assigned messages that are not done.
-    #[must_use]
     pub const fn open_count(&self) -> usize {
         self.has.len()
     }

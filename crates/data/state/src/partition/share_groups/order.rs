@@ -118,31 +118,26 @@ impl TopicOrder {
 
 impl ShareGroup {
     /// Whether the messages of a topic are kept in order.
-    #[must_use]
     pub const fn is_in_order(&self) -> bool {
         self.order.is_some()
     }
 
     /// The current round, which a [planned assignment](crate::partition::OrderedAssignments::round) must name.
-    #[must_use]
     pub fn round(&self) -> u64 {
         self.order.as_ref().map_or(0, |order| order.round)
     }
 
     /// The length of the topics of all open messages, if the group is ordered.
-    #[must_use]
     pub fn open_topic_bytes(&self) -> u64 {
         self.order.as_ref().map_or(0, |order| order.open_bytes)
     }
 
     /// The member that has open messages of the topic. No other member may receive its next one.
-    #[must_use]
     pub fn holder(&self, topic: &TopicName) -> Option<JoinId> {
         self.order.as_ref()?.holder(topic)
     }
 
     /// The position after which the topic's messages are unassigned, if the topic lags behind the group.
-    #[must_use]
     pub fn behind(&self, topic: &TopicName) -> Option<Position> {
         self.order.as_ref()?.behind.get(topic).copied()
     }

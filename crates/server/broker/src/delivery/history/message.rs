@@ -57,7 +57,6 @@ pub struct PageMessage {
 
 impl PageMessage {
     /// A stored message under an id.
-    #[must_use]
     pub fn new(id: String, stored: &LogMessage) -> Self {
         let message = &stored.message;
         let properties = message.properties.as_deref().cloned().unwrap_or_default();

@@ -24,14 +24,12 @@ pub struct BackfillStep {
 
 impl TopicMemberships {
     /// How far this partition's backfill has come.
-    #[must_use]
     pub const fn backfill(&self) -> Backfill {
         self.directory.backfill
     }
 
     /// Lists the users that the backfill has yet to convert, after looking at about `limit` users and memberships. Also returns the `from` for
     /// the next call; start with 0. The order differs between replicas.
-    #[must_use]
     pub fn unconverted_users(&self, from: u32, limit: usize) -> (Vec<Text>, Option<u32>) {
         let (mut found, mut work) = (Vec::new(), 0);
         for (number, user) in self.users.iter_from(from) {

@@ -20,13 +20,11 @@ pub(super) struct Closing(BTreeMap<String, Position>);
 
 impl TopicMemberships {
     /// The filters that are being closed, each with the `upto` of its latest [record](crate::TopicMembershipRecord::Close).
-    #[must_use]
     pub const fn closing(&self) -> &BTreeMap<String, Position> {
         &self.closing.0
     }
 
     /// Counts up to `limit` members of exactly this filter, after the user `after`. Also returns the last of them.
-    #[must_use]
     pub fn count_members(&self, filter: &str, after: &str, limit: usize) -> (usize, String) {
         let members = self.users.with_filter(filter, after).take(limit);
         let last = members.zip(1..).last();

@@ -50,7 +50,6 @@ pub(in crate::partition) struct Directory {
 
 impl TopicMemberships {
     /// The partitions that may have members of an exact filter of this partition, ascending; `None` if any may.
-    #[must_use]
     pub fn member_partitions(&self, chat: &str) -> Option<Vec<PartitionId>> {
         let directory = &self.directory;
         (directory.backfill == Backfill::Complete)
@@ -58,7 +57,6 @@ impl TopicMemberships {
     }
 
     /// Like [`member_partitions`](Self::member_partitions), including the members of filters with wildcards that match the topic.
-    #[must_use]
     pub fn recipient_partitions(&self, topic: &str) -> Option<Vec<PartitionId>> {
         let mut all = self.member_partitions(topic)?;
         let members = &self.directory.members;
@@ -69,7 +67,6 @@ impl TopicMemberships {
     }
 
     /// The partitions that may have persistent sessions of a user of this partition, ascending; `None` if any may.
-    #[must_use]
     pub fn session_partitions(&self, user: &str) -> Option<Vec<PartitionId>> {
         let directory = &self.directory;
         (directory.backfill == Backfill::Complete).then(|| directory.sessions.of(user).collect())

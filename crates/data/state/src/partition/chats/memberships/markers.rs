@@ -10,7 +10,6 @@ use crate::{FilterHash, PartitionId, Position, TopicMembership, Version};
 
 impl TopicMemberships {
     /// One membership.
-    #[must_use]
     pub fn get(&self, user: &str, filter: &str) -> Option<TopicMembership> {
         let user = self.users.get(user)?;
         Some(user.get(filter)?.membership(user.text()))
@@ -19,7 +18,6 @@ impl TopicMemberships {
     /// The first `limit` members of a topic that have not read its newest message of another sender, and have not muted it. They are ordered
     /// by name, after `after`. Here the publisher is a user. A membership with a wildcard has no marker, so it counts only for a user without
     /// an exact one.
-    #[must_use]
     pub fn unread_members<'a>(
         &'a self,
         (partition, newest): (PartitionId, &'a NewestMessage),

@@ -45,7 +45,6 @@ const PREFIX_LEVELS_MAX: usize = 32;
 
 impl FilterHash {
     /// The function is part of the stored format.
-    #[must_use]
     pub fn of(filter: impl AsRef<[u8]>) -> Self {
         let filter = filter.as_ref();
         Self(match filter.iter().position(|it| b"+#".contains(it)) {
@@ -73,7 +72,6 @@ impl FilterHash {
 
 impl UserDigest {
     /// The function is part of the stored format.
-    #[must_use]
     pub fn of(user: &str) -> Self {
         let hash = Sha256::digest(user);
         Self(std::array::from_fn(|at| hash[at]))

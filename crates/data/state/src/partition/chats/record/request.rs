@@ -40,7 +40,6 @@ pub struct KeptOptions {
 
 impl MembershipRequest {
     /// Whether the request has more than its `change`, and so needs data format 8.
-    #[must_use]
     pub fn is_extended(&self) -> bool {
         self.condition != MembershipCondition::Always || self.data != TextChange::Keep
     }

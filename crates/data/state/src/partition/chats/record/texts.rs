@@ -37,7 +37,6 @@ impl OpaqueText {
     pub const BYTES_MAX: usize = 512;
 
     /// The content.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }

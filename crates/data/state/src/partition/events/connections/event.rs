@@ -13,7 +13,6 @@ use crate::{ClientId, ConnectionDetails, Publish};
 ///
 /// All bytes of the id except the unreserved characters of RFC 3986 are percent-encoded, so any id
 /// is one level without a wildcard.
-#[must_use]
 pub fn connection_topic(client: &ClientId) -> Option<TopicName> {
     topic_below("$events/connections/", client)
 }
