@@ -12,7 +12,7 @@ use std::fmt;
 
 pub(crate) use amendments::{Amended, Amendment, Schedule};
 pub(crate) use chats::{
-    CacheReport, ChatNotice, ChatRow, ChatView, MarkRequest, MemberPush, position_of,
+    CacheReport, ChatNotice, ChatRow, ChatView, MarkerRequest, MemberPush, position_of,
 };
 pub(crate) use payload::{MessageId, PREVIEW_BYTES, REPLACED};
 pub(crate) use push::{Preview, PushEvent};
@@ -38,7 +38,7 @@ pub(crate) struct Record {
     pub(crate) push_events: Vec<PushEvent>,
     pub(crate) withdrawals: Vec<PushEvent>,
     pub(crate) member_lists: Vec<MemberList>,
-    pub(crate) marks: Vec<MarkRequest>,
+    pub(crate) marks: Vec<MarkerRequest>,
     pub(crate) views: Vec<ChatView>,
     pub(crate) chat_notices: Vec<ChatNotice>,
     pub(crate) caches: Vec<CacheReport>,

@@ -5,7 +5,7 @@ use super::amendments::broken_newest_edit;
 use super::owed::follows;
 use crate::plan::{CHAT, Right, USERS};
 use crate::record::{
-    At, ChatRow, ChatView, MarkRequest, Message, MessageId, Record, Source, Span, Withheld,
+    At, ChatRow, ChatView, MarkerRequest, Message, MessageId, Record, Source, Span, Withheld,
     position_of,
 };
 
@@ -21,14 +21,18 @@ impl Record {
     }
 
     /// The marks that may have taken effect by `at`.
-    fn possible_marks(&self, user: usize, at: At) -> impl Iterator<Item = &MarkRequest> + Clone {
+    fn possible_marks(&self, user: usize, at: At) -> impl Iterator<Item = &MarkerRequest> + Clone {
         self.marks
             .iter()
             .filter(move |it| it.user == user && it.span.sent < at)
     }
 
     /// The marks that are certainly in effect during all of `span`.
-    fn certain_marks(&self, user: usize, span: Span) -> impl Iterator<Item = &MarkRequest> + Clone {
+    fn certain_marks(
+        &self,
+        user: usize,
+        span: Span,
+    ) -> impl Iterator<Item = &MarkerRequest> + Clone {
         let since = self.member_since(user, span.answered);
         let marks = self.possible_marks(user, span.sent);
         marks.filter(move |it| {

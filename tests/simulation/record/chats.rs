@@ -22,7 +22,7 @@ impl Record {
 }
 
 /// A change of a marker, unless it was refused.
-pub(crate) struct MarkRequest {
+pub(crate) struct MarkerRequest {
     pub(crate) user: usize,
     /// `None` for a backend.
     pub(crate) device: Option<usize>,

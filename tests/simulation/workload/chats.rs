@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::api::{Request, in_path};
 use super::token::user_name;
 use crate::plan::{CHAT, Mark};
-use crate::record::{MarkRequest, Record, Span, position_of};
+use crate::record::{MarkerRequest, Record, Span, position_of};
 use crate::story::tell;
 use crate::world::World;
 
@@ -32,7 +32,7 @@ pub(super) fn begin(
         }
     };
     let span = Span::begin();
-    record.marks.push(MarkRequest {
+    record.marks.push(MarkerRequest {
         user,
         device,
         read,

@@ -15,9 +15,9 @@
 //! | `status` | a partition's leader | reports the lag and the skipped messages |
 //! | `budget` | the control group's leader | suspends sinks, and sets the gauges |
 
+mod backlog_limit;
 mod batch_limit;
 pub(crate) mod blocked;
-mod budget;
 mod dead_letter;
 mod deliver;
 mod handle;
@@ -70,7 +70,7 @@ impl SinkTasks {
         tokio::select! {
             () = stop.cancelled() => {}
             () = outlet::follow(&sinks, current) => {}
-            () = budget::watch(&sinks) => {}
+            () = backlog_limit::watch(&sinks) => {}
         }
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use magpie_codec::{Text, TopicName};
 use magpie_control::{ControlGroup, ControlPlane, Members};
-use magpie_partitions::{ActivityKind, ChatActivity, Event, Mark, Partitions, Timeout};
+use magpie_partitions::{ActivityKind, ChatActivity, Event, MarkerChange, Partitions, Timeout};
 use magpie_state::{ClientId, Position};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -108,20 +108,20 @@ impl ChatNotices {
     }
 
     async fn receive(&self, call: &proto::ChatNotices) {
-        let mut marks = Vec::new();
+        let mut changes = Vec::new();
         let mut activity = Vec::new();
-        for (mark, kind) in call.notices.iter().filter_map(decode) {
+        for (change, kind) in call.notices.iter().filter_map(decode) {
             activity.extend(kind.map(|kind| ChatActivity {
-                user: mark.user.clone(),
-                chat: mark.chat.clone(),
+                user: change.user.clone(),
+                chat: change.chat.clone(),
                 kind,
             }));
-            if mark.read.is_some() || mark.muted_until_ms.is_some() || mark.is_updated {
-                marks.push(mark);
+            if change.read.is_some() || change.muted_until_ms.is_some() || change.is_updated {
+                changes.push(change);
             }
         }
-        if !marks.is_empty() {
-            self.tell(Event::Marked(marks)).await;
+        if !changes.is_empty() {
+            self.tell(Event::MarkersChanged(changes)).await;
         }
         if !activity.is_empty() {
             self.tell(Event::ChatActivity(activity)).await;
@@ -201,8 +201,8 @@ impl ChatNotices {
     }
 }
 
-fn decode(notice: &proto::ChatNotice) -> Option<(Mark, Option<ActivityKind>)> {
-    let mark = Mark {
+fn decode(notice: &proto::ChatNotice) -> Option<(MarkerChange, Option<ActivityKind>)> {
+    let change = MarkerChange {
         user: notice.user.as_str().try_into().ok()?,
         chat: notice.chat.as_str().try_into().ok()?,
         by: ClientId(notice.by.as_str().try_into().ok()?),
@@ -213,5 +213,5 @@ fn decode(notice: &proto::ChatNotice) -> Option<(Mark, Option<ActivityKind>)> {
     let kind = (notice.receipt.map(|it| ActivityKind::Read(Position(it))))
         .or_else(|| notice.is_typing.then_some(ActivityKind::Typing))
         .or_else(|| notice.is_of_membership.then_some(ActivityKind::Membership));
-    Some((mark, kind))
+    Some((change, kind))
 }

@@ -360,9 +360,10 @@ impl Leader<'_> {
             page.retain_notified(rest);
             let policy = Arc::clone(&self.push.access.policy().borrow());
             page.retain_permitted(&policy, self.push.access.ban_time_ms());
-            let mark = self.push.control.mark();
+            let scheme = self.push.control.id_scheme();
             let previews = self.previews(rest, &page, read_at).await;
-            let mut events = event::compose(self.partition, mark, rest, page, &previews, bytes_max);
+            let mut events =
+                event::compose(self.partition, scheme, rest, page, &previews, bytes_max);
             // The events count as sent even if the outcome of their command stays unknown.
             if let Some(sent) = &mut self.sent {
                 events.sent.drain(..).for_each(|it| sent.add(it));

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use magpie_archive::history::History;
 use magpie_archive::sinks::Sinks;
 use magpie_chats::memberships::TopicMemberships;
-use magpie_codec::{ClusterMark, MessageId, TopicFilter, TopicName};
+use magpie_codec::{IdScheme, MessageId, TopicFilter, TopicName};
 use magpie_control::{
     Access, ControlGroup, ControlPlane, Disk, Formats, Health, Loads, Members, Removal,
 };
@@ -224,7 +224,7 @@ impl Cluster {
         self.partitions.local.node
     }
 
-    /// The id of the cluster. Unlike its [mark](Self::mark), it changes with a restore.
+    /// The id of the cluster. Unlike its [id scheme](Self::id_scheme), it changes with a restore.
     pub fn id(&self) -> ClusterId {
         self.control
             .state(|state| state.cluster())
@@ -232,8 +232,8 @@ impl Cluster {
     }
 
     /// The part of a message id that distinguishes this cluster from others.
-    pub fn mark(&self) -> ClusterMark {
-        self.control.mark()
+    pub fn id_scheme(&self) -> IdScheme {
+        self.control.id_scheme()
     }
 
     /// Number of partitions, fixed when the cluster is created.
@@ -275,7 +275,7 @@ impl Cluster {
         id: MessageId,
         partition: Option<PartitionId>,
     ) -> Result<(PartitionId, Position), ForeignId> {
-        message_id::position_of(id, partition, (self.mark(), self.partitions()))
+        message_id::position_of(id, partition, (self.id_scheme(), self.partitions()))
     }
 
     /// The setting that a filter of `$events/` lacks, if the cluster publishes none of its events.

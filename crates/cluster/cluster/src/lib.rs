@@ -57,9 +57,9 @@ pub use magpie_partitions::{
     ActivityKind, Attach, Attached, BrokenLink, CONTROL, ChatActivity, Clock, ClusterSettings,
     Committed, Config, ConfigError, ConsistencyCheck, Detach, Direct, DirectOutcome, Error, Event,
     Events, Exception, Fatal, ForeignId, ForeignSeed, GroupStatus, Handover, LogStatus, Margin,
-    Mark, MemberStatus, PartitionContents, Readiness, RetentionRule, SecretMatch, SecretRefusals,
-    ShareMember, ShareTarget, StartError, Status, Submission, Submitted, TopicRoutes, Upgrade,
-    UpgradeBlocker, Watch, ZoneStatus, group_of,
+    MarkerChange, MemberStatus, PartitionContents, Readiness, RetentionRule, SecretMatch,
+    SecretRefusals, ShareMember, ShareTarget, StartError, Status, Submission, Submitted,
+    TopicRoutes, Upgrade, UpgradeBlocker, Watch, ZoneStatus, group_of,
 };
 pub use magpie_rpc::TlsFiles;
 pub use magpie_state::control::{Obstacle, SettingValues, SharedSettings, Unplaced};

@@ -46,7 +46,7 @@ use crate::operator::inspect::Inspector;
 use crate::scheduled::Scheduler;
 use crate::settings::SettingsStore;
 use crate::wills::Wills;
-use crate::{Config, Event, Events, Fatal, StartError, calls};
+use crate::{Config, Event, Events, Fatal, StartError, handlers};
 
 impl Cluster {
     /// Opens the data directory, starts the local Raft groups, listens for other nodes, and returns. Forming or joining a cluster continues

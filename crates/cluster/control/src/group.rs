@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
-use magpie_codec::ClusterMark;
+use magpie_codec::IdScheme;
 use magpie_raft::{ClusterFormat, Observer};
 use magpie_rpc::CallStreams;
 use magpie_state::control::{ControlState, MemberState, Service, Settings};
@@ -41,7 +41,7 @@ pub(crate) type Incarnations = BTreeMap<NodeId, (Incarnation, MemberState)>;
 struct View {
     /// The empty state that readers see until the control group runs.
     blank: ControlState,
-    mark: OnceLock<ClusterMark>,
+    id_scheme: OnceLock<IdScheme>,
     applied: watch::Sender<u64>,
     settings: watch::Sender<Option<Settings>>,
     format: ClusterFormat,
@@ -59,7 +59,7 @@ impl ControlGroup {
     pub(crate) fn new(node: OpaqueArc<ThisNode>) -> Self {
         let view = OpaqueArc::new(View {
             blank: ControlState::default(),
-            mark: OnceLock::new(),
+            id_scheme: OnceLock::new(),
             applied: watch::Sender::new(0),
             settings: watch::Sender::new(None),
             format: ClusterFormat::new(Version::FIRST),
@@ -140,19 +140,19 @@ impl ControlGroup {
     }
 
     /// The part of a message id that identifies this cluster.
-    pub fn mark(&self) -> ClusterMark {
-        if let Some(mark) = self.view.mark.get() {
-            return *mark;
+    pub fn id_scheme(&self) -> IdScheme {
+        if let Some(id_scheme) = self.view.id_scheme.get() {
+            return *id_scheme;
         }
-        let mark = ClusterMark::new(self.node.file.cluster().unwrap_or_default().0);
+        let id_scheme = IdScheme::new(self.node.file.cluster().unwrap_or_default().0);
         let Some(splits) = self.state(|state| state.cluster().map(|_| state.splits())) else {
-            return mark;
+            return id_scheme;
         };
-        // The few splits never change while a cluster runs. Leaking them once keeps the mark `Copy`.
+        // The few splits never change while a cluster runs. Leaking them once keeps the id scheme `Copy`.
         *self
             .view
-            .mark
-            .get_or_init(|| mark.with_splits(splits.leak()))
+            .id_scheme
+            .get_or_init(|| id_scheme.with_splits(splits.leak()))
     }
 
     /// Whether the cluster has reached a data format, so that this node may write its features. Costs one atomic load.

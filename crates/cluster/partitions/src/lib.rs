@@ -36,7 +36,7 @@ pub use config::{Config, ConfigError};
 pub use handle::Partitions;
 pub use interface::attachment::{Attach, Attached, Detach, Handover};
 pub use interface::error::{Error, Readiness};
-pub use interface::event::{ActivityKind, ChatActivity, Event, Events, Mark};
+pub use interface::event::{ActivityKind, ChatActivity, Event, Events, MarkerChange};
 pub use interface::group_ids::{CONTROL, group_of};
 pub use interface::message_id::ForeignId;
 pub use interface::publish::{

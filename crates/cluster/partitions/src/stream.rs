@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use crate::interface::status::fatal_switch::FatalSwitch;
 use crate::outages::Outages;
-use crate::{Committed, Error, Exception, Partitions, Submitted};
+use crate::{Error, Exception, Partitions, Submitted};
 pub use append::{Appended, PendingWill, check, propose_append};
 use held::Held;
 use overdue::Overdue;
@@ -180,8 +180,8 @@ impl Stream {
     /// Holds back the messages of `client`, in order, until [`release`](Self::release) reports the outbox batch `until` as committed.
     ///
     /// Returns false if they were held already. The task that waits to release them then learns of `until` from `release`.
-    pub fn hold(&self, client: &ClientId, until: OutboxBatchId) -> bool {
-        self.held.hold(client, until)
+    pub fn hold_back(&self, client: &ClientId, until: OutboxBatchId) -> bool {
+        self.held.hold_back(client, until)
     }
 
     /// Whether the messages of `client` are held back.

@@ -213,7 +213,7 @@ impl Checkpoint {
     /// Makes a change, unless the slot has another owner by now.
     fn exclusively(&mut self, change: impl FnOnce(&mut Self) -> io::Result<()>) -> io::Result<()> {
         let claim = self.payloads.claim().clone();
-        let _busy = claim.hold().map_err(io::Error::other)?;
+        let _busy = claim.lock().map_err(io::Error::other)?;
         if self.is_torn {
             return Err(io::Error::other(
                 "an earlier write of the checkpoint has failed",
@@ -361,7 +361,7 @@ impl Checkpoint {
             return Err(io::Error::other("another snapshot was installed meanwhile"));
         }
         let claim = staged.payloads.claim().clone();
-        let _busy = claim.hold().map_err(io::Error::other)?;
+        let _busy = claim.lock().map_err(io::Error::other)?;
         staged.flush()?;
         let mut batch = Batch::default();
         batch.put(self.group.0.to_be_bytes().to_vec(), vec![staged.slot]);
@@ -380,7 +380,7 @@ impl Checkpoint {
 
     fn clear_inactive(&self) -> io::Result<Claim> {
         let own = self.payloads.claim();
-        let _busy = own.hold().map_err(io::Error::other)?;
+        let _busy = own.lock().map_err(io::Error::other)?;
         if !self.is_torn {
             self.shards.remove_unused_files()?;
         }

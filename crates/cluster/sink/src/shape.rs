@@ -201,8 +201,8 @@ fn check_body(destination: &Destination) -> Result<(), Invalid> {
         return Err(Invalid::new(field, "needs a template in body"));
     };
     let what = match destination.body_format {
-        _ if body.contains(line::MARK) => "must not contain a null character",
-        // These blocks would capture the marks around their values.
+        _ if body.contains(line::SENTINEL) => "must not contain a null character",
+        // These blocks would capture the sentinels around their values.
         _ if body.contains("endset") || body.contains("endfilter") => {
             "must not have a set or filter block; join texts with ~, as in {% set name = a ~ b %}"
         }

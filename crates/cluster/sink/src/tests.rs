@@ -17,7 +17,7 @@ mod web_server;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use magpie_codec::{ClusterMark, Message, MessageId, MessageProperties, QoS, Text};
+use magpie_codec::{IdScheme, Message, MessageId, MessageProperties, QoS, Text};
 
 use magpie_client::ByteStream;
 use tokio::net::{TcpListener, TcpStream};
@@ -29,7 +29,7 @@ const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
 
 fn event(position: u64, topic: &str, payload: impl AsRef<[u8]>) -> Event {
     Event {
-        id: MessageId::new(3, position, ClusterMark::new(0)),
+        id: MessageId::new(3, position, IdScheme::new(0)),
         published_ms: 1_800_000_000_123,
         qos: QoS::AtLeastOnce,
         retain: false,

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use crate::block::Slot;
-use crate::budget::Cached;
+use crate::cache_limit::Cached;
 use crate::run::{BlockInfo, Index, IndexPage, Key, Run};
 use crate::{Entry, Error};
 

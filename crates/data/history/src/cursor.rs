@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crate::block::Slot;
-use crate::budget::Cached;
+use crate::cache_limit::Cached;
 use crate::filter::Filter;
 use crate::memtable::Memtable;
 use crate::run::{Index, IndexPage, Key, Run};

@@ -18,32 +18,32 @@
 
 mod block;
 mod bookmarks;
-mod budget;
+mod cache_limit;
 mod cursor;
 mod directory;
 mod entry;
 mod error;
 mod files;
 mod filter;
-mod mark;
 mod memtable;
 mod read;
 mod run;
 mod series;
 mod store;
 mod view;
+mod watermark;
 
 pub use block::{BlockWriter, entries};
 pub use bookmarks::Bookmarks;
 pub use entry::{Entry, ExpiryOf, Order, Selection, Span, Topics};
 pub use error::Error;
 pub use filter::{Found, Verdict};
-pub use mark::Erased;
 pub use read::{newest_first, scan, scan_damaged};
 pub use run::{Cache, Check, Summary};
 pub use series::{Fill, MergeLimits, Rewrites, Series, SuspectRun, Suspects};
 pub use store::{Store, StoreFiles};
 pub use view::View;
+pub use watermark::Erased;
 
 #[cfg(test)]
 mod tests;

@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use crate::budget::{Cached, Slot};
+use crate::cache_limit::{Cached, Slot};
 use crate::{Error, Span};
 pub use cache::Cache;
 pub use check::Check;

@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use crate::directory::{DIRECTORY, Directory};
 use crate::files::Files;
 use crate::filter::FilterSource;
-use crate::mark::Mark;
 use crate::run::{RUN, Run, Shared, remove_file};
+use crate::watermark::Watermark;
 use crate::{Cache, Entry, Erased, Error, ExpiryOf, Series, Span, Verdict};
 
 /// An open directory. It cannot be read until it has its filter:
@@ -43,8 +43,8 @@ pub struct Store {
     shared: Arc<Shared>,
     filter: FilterSource,
     expiry_of: Arc<OnceLock<ExpiryOf>>,
-    erased: Mark,
-    discarded: Mark,
+    erased: Watermark,
+    discarded: Watermark,
 }
 
 const ERASED: &str = "erased-";
@@ -135,7 +135,7 @@ impl StoreFiles {
         runs.any(|it| it.summary.messages > 0)
             && [ERASED, DISCARDED]
                 .iter()
-                .all(|it| Mark::find(it, &self.names).get().recent == 0)
+                .all(|it| Watermark::find(it, &self.names).get().recent == 0)
     }
 
     /// The store, without erased entries. `current` returns a test for whether an entry is erased, by the erasures that are known when it
@@ -163,8 +163,8 @@ impl StoreFiles {
             shared,
             filter,
             expiry_of,
-            erased: Mark::find(ERASED, &names),
-            discarded: Mark::find(DISCARDED, &names),
+            erased: Watermark::find(ERASED, &names),
+            discarded: Watermark::find(DISCARDED, &names),
         }
     }
 }
@@ -201,12 +201,12 @@ impl Store {
         self.erased.raise(&self.dir, erased)
     }
 
-    /// Writes the marks of erasures again if another program has deleted them. Returns their number.
+    /// Writes the watermarks of erasures again if another program has deleted them. Returns their number.
     ///
     /// # Errors
     /// [`Error::Io`].
-    pub fn save_deleted_marks(&self) -> Result<usize, Error> {
-        let save = |mark: &Mark| mark.save_deleted(&self.dir).map(usize::from);
+    pub fn save_deleted_watermarks(&self) -> Result<usize, Error> {
+        let save = |watermark: &Watermark| watermark.save_deleted(&self.dir).map(usize::from);
         Ok(save(&self.erased)? + save(&self.discarded)?)
     }
 

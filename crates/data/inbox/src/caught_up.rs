@@ -49,7 +49,7 @@ impl CatchingUp {
         session: &Session,
         replaced: Option<&Positions>,
     ) -> bool {
-        let sending = || Stage::Sending(session.mark_deliveries());
+        let sending = || Stage::Sending(session.identify_deliveries());
         loop {
             let next = match &self.0 {
                 Stage::Resuming => queue

@@ -32,7 +32,7 @@ impl ClusterId {
 
     /// Whether the clusters are the same, or descend from the same one by restores. Their positions are comparable then.
     pub const fn is_related_to(self, other: Self) -> bool {
-        (self.0 ^ other.0) & magpie_codec::ClusterMark::MASK == 0
+        (self.0 ^ other.0) & magpie_codec::IdScheme::MASK == 0
     }
 
     /// The reverse of its `Display`.

@@ -98,7 +98,7 @@ impl PasswordHash {
         !self.0.starts_with(OURS)
     }
 
-    /// The argon2id hash that replaces this foreign one, for a password that was just verified. It keeps the [mark](Self::mark), unless the
+    /// The argon2id hash that replaces this foreign one, for a password that was just verified. It keeps the [fingerprint](Self::fingerprint), unless the
     /// mark would help to guess the password.
     ///
     /// # Errors
@@ -111,13 +111,13 @@ impl PasswordHash {
         if !before.is_salted() {
             return Self::of(password, salt);
         }
-        let known = KeyId::new(&self.mark()).map_err(|_| PasswordError::Unknown)?;
+        let known = KeyId::new(&self.fingerprint()).map_err(|_| PasswordError::Unknown)?;
         let params = ParamsBuilder::new().keyid(known).build();
         Self::with(params.map_err(|_| PasswordError::Unknown)?, password, salt)
     }
 
     /// A fingerprint that changes with the password, but not when the hash is [renewed](Self::renewed).
-    pub fn mark(&self) -> [u8; 8] {
+    pub fn fingerprint(&self) -> [u8; 8] {
         let params = argon2::PasswordHash::new(&self.0).and_then(|it| Params::try_from(&it));
         let before = params.ok().and_then(|it| it.keyid().try_into().ok());
         before.unwrap_or_else(|| {
@@ -270,10 +270,10 @@ mod tests {
         );
         let ours = foreign.renewed(b"secret", [7; 16]).unwrap();
         assert!(!ours.is_foreign() && ours.verify(b"secret", memory) && !ours.verify(b"x", memory));
-        assert_eq!(ours.mark(), foreign.mark());
+        assert_eq!(ours.fingerprint(), foreign.fingerprint());
         assert_eq!(PasswordHash::try_from(String::from(ours.clone())), Ok(ours));
         let new = PasswordHash::of(b"secret", [7; 16]).unwrap();
-        assert_ne!(new.mark(), foreign.mark());
+        assert_ne!(new.fingerprint(), foreign.fingerprint());
     }
 
     #[test]

@@ -272,7 +272,7 @@ impl Authenticator {
             by: By::Anonymous,
             extras: Extras::default(),
             issued_s: None,
-            mark: 0,
+            fingerprint: 0,
         })
     }
 }

@@ -249,7 +249,7 @@ impl Answer {
             extras: Extras::read(self.subscriptions.as_ref(), self.limits.as_ref(), &subject),
             subject,
             issued_s: None,
-            mark: 0,
+            fingerprint: 0,
         })
     }
 }

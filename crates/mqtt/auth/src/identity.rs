@@ -47,8 +47,8 @@ pub struct Identity {
     pub by: By,
     /// Its automatic subscriptions and limits.
     pub extras: Extras,
-    /// For a user of the cluster: the [`mark_of`](Self::mark_of) the user when it authenticated.
-    pub mark: u64,
+    /// For a user of the cluster: the [`fingerprint_of`](Self::fingerprint_of) the user when it authenticated.
+    pub fingerprint: u64,
 }
 
 /// How a client was authenticated.
@@ -88,7 +88,7 @@ impl Identity {
             by,
             extras: Extras::limited(user.limits),
             issued_s: None,
-            mark: Self::mark_of(user),
+            fingerprint: Self::fingerprint_of(user),
         }
     }
 
@@ -100,16 +100,16 @@ impl Identity {
             expires_at: None,
             by: By::Certificate,
             issued_s: None,
-            mark: 0,
+            fingerprint: 0,
         }
     }
 
     /// A number that changes with the user's password, SCRAM keys, superuser flag and limits. A change ends older connections.
-    pub fn mark_of(user: &User) -> u64 {
+    pub fn fingerprint_of(user: &User) -> u64 {
         let mut hasher = DefaultHasher::new();
         user.password
             .as_ref()
-            .map(PasswordHash::mark)
+            .map(PasswordHash::fingerprint)
             .hash(&mut hasher);
         user.is_superuser.hash(&mut hasher);
         if let Some(scram) = &user.scram {
@@ -137,7 +137,7 @@ impl Identity {
                 .username
                 .as_ref()
                 .and_then(|name| policy.user(name))
-                .is_some_and(|user| Self::mark_of(user) == self.mark),
+                .is_some_and(|user| Self::fingerprint_of(user) == self.fingerprint),
             By::Certificate => {
                 let name = self.subject.username.as_deref().unwrap_or_default();
                 certificate_limits(policy, name) == self.extras.limits

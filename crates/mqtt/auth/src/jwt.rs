@@ -216,7 +216,7 @@ impl Jwt {
                 &subject,
             ),
             subject,
-            mark: 0,
+            fingerprint: 0,
         })
     }
 

@@ -1,6 +1,6 @@
 //! Edits and deletes: messages that name an earlier message of their topic in a user property.
 
-use crate::{ClusterMark, ERASED_PROPERTY, Message, MessageId, MessageProperties, Text};
+use crate::{ERASED_PROPERTY, IdScheme, Message, MessageId, MessageProperties, Text};
 
 /// The broker's record that it has verified an edit or a delete. A publisher can set the user property, but never this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,13 +96,16 @@ impl Message {
             .is_some_and(|it| it.amendment.is_none() && it.claimed_amendments().next().is_some())
     }
 
-    /// Whether it claims to edit or delete a message of the cluster with this mark.
-    pub fn claims_id_of(&self, mark: ClusterMark) -> bool {
+    /// Whether it claims to edit or delete a message of the cluster with this scheme.
+    pub fn claims_id_of(&self, scheme: IdScheme) -> bool {
         let mut claims = self
             .properties
             .iter()
             .flat_map(|it| it.claimed_amendments());
-        claims.any(|(_, id)| id.parse::<MessageId>().is_ok_and(|it| it.parts().2 == mark))
+        claims.any(|(_, id)| {
+            id.parse::<MessageId>()
+                .is_ok_and(|it| it.parts().2 == scheme)
+        })
     }
 
     /// A copy without the user properties of edits and deletes.

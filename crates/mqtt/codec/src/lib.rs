@@ -52,7 +52,7 @@ pub use qos::QoS;
 pub use reason::ReasonCode;
 pub use role::Role;
 pub use stamp::{
-    ClusterMark, DeliveryMark, ID_PROPERTY, IdText, MessageId, NotAnId, PartitionSplit, Stamp,
+    ID_PROPERTY, IdScheme, IdSuffix, IdText, MessageId, NotAnId, PartitionSplit, Stamp,
     TIME_PROPERTY,
 };
 pub use text::{Text, TextError};

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use crate::error::Fault;
 use crate::property::{Detail, Properties, PropertyId, PropertyReader, PutProperty};
 use crate::sink::Sink;
-use crate::{Amendment, DeliveryMark, PacketId, QoS, Stamp, Text, TopicName, UserProperties};
+use crate::{Amendment, IdSuffix, PacketId, QoS, Stamp, Text, TopicName, UserProperties};
 
 /// An Application Message as it is routed. It holds the fields that are the same for every subscriber, and is shared as `Arc<Message>`.
 ///
@@ -89,7 +89,7 @@ pub struct PublishHeader {
     /// The remaining Message Expiry Interval for this receiver, in seconds. It overrides the message's interval [MQTT-3.3.2-6].
     pub expiry_interval_s: Option<u32>,
     /// If present, the message's [stamp](Message::stamp) is sent as the first User Properties. MQTT 5 only.
-    pub mark: Option<DeliveryMark>,
+    pub id_suffix: Option<IdSuffix>,
     /// The treatment of the user property [`SENDER_PROPERTY`]. MQTT 5 only.
     pub sender: SenderProperty,
 }

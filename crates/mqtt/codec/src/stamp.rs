@@ -20,9 +20,9 @@ pub struct Stamp {
     time_and_partition: u64,
 }
 
-/// The cluster-specific part of a message id. Two marks are equal if they belong to the same cluster.
+/// The cluster-specific part of a message id. Two schemes are equal if they belong to the same cluster.
 #[derive(Debug, Clone, Copy)]
-pub struct ClusterMark {
+pub struct IdScheme {
     /// The 20 bits that distinguish the ids of this cluster from those of others.
     bits: u32,
     /// Oldest first.
@@ -38,11 +38,11 @@ pub struct PartitionSplit {
     pub partitions: u16,
 }
 
-/// A [`ClusterMark`] for one message, packed into the four bytes that a delivery has for it.
+/// An [`IdScheme`] for one message, packed into the four bytes that a delivery has for it.
 ///
-/// The low bits are the mark. The high bits are the partition count at the message's position, or `PARTITIONS_ANY` if no split has followed.
+/// The low bits are those of the cluster. The high bits are the partition count at the message's position, or `PARTITIONS_ANY` if no split has followed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DeliveryMark(NonZeroU32);
+pub struct IdSuffix(NonZeroU32);
 
 /// The identifier of a message, unique across clusters. Of two messages to one topic, the later one has the higher id.
 ///
@@ -60,7 +60,7 @@ pub struct NotAnId;
 /// The digits are in ASCII order, so that the texts sort like the numbers. Letters that could be mistaken for digits are omitted.
 const DIGITS: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 const ID_CHARS: usize = 20;
-const MARK_BITS: u32 = 20;
+const CLUSTER_BITS: u32 = 20;
 const PARTITION_BITS: u32 = 16;
 /// Greater than every partition number.
 const PARTITIONS_ANY: u32 = 1 << 11;
@@ -83,14 +83,14 @@ impl Stamp {
     }
 
     /// The message's identifier.
-    pub const fn id(self, mark: ClusterMark) -> MessageId {
+    pub const fn id(self, scheme: IdScheme) -> MessageId {
         let partition = self.time_and_partition as u16;
-        MessageId::new(partition, self.position.get(), mark)
+        MessageId::new(partition, self.position.get(), scheme)
     }
 
     /// Writes the id and the time as User Properties.
-    pub(crate) fn put<S: Sink>(self, mark: DeliveryMark, sink: &mut S) {
-        let id = mark.id(self.time_and_partition as u16, self.position.get());
+    pub(crate) fn put<S: Sink>(self, suffix: IdSuffix, sink: &mut S) {
+        let id = suffix.id(self.time_and_partition as u16, self.position.get());
         sink.user_property(ID_PROPERTY, id.text().as_str());
         // A time in milliseconds has no more than 20 digits.
         let (mut digits, mut at, mut rest) = ([0; 20], 20, self.published_ms());
@@ -104,11 +104,11 @@ impl Stamp {
     }
 }
 
-impl ClusterMark {
-    /// The bits of a cluster's number that make its mark. A restored cluster inherits them, so that messages keep their ids.
-    pub const MASK: u128 = !(u128::MAX >> MARK_BITS);
+impl IdScheme {
+    /// The bits of a cluster's number that make its scheme. A restored cluster inherits them, so that messages keep their ids.
+    pub const MASK: u128 = !(u128::MAX >> CLUSTER_BITS);
 
-    /// Derives the mark from a cluster's random number.
+    /// Derives the scheme from a cluster's random number.
     pub const fn new(cluster: u128) -> Self {
         Self {
             bits: (cluster >> 108) as u32,
@@ -116,62 +116,65 @@ impl ClusterMark {
         }
     }
 
-    /// The mark of a cluster that has had these splits, oldest first.
+    /// The scheme of a cluster that has had these splits, oldest first.
     #[must_use]
     pub const fn with_splits(self, splits: &'static [PartitionSplit]) -> Self {
         Self { splits, ..self }
     }
 
-    /// The mark for the delivery of a message with this stamp.
+    /// The suffix for the delivery of a message with this stamp.
     #[inline]
-    pub fn for_delivery(self, stamp: Option<Stamp>) -> DeliveryMark {
+    pub fn for_delivery(self, stamp: Option<Stamp>) -> IdSuffix {
         self.at(stamp.map_or(u64::MAX, |it| it.position.get()))
     }
 
     #[inline]
-    const fn at(self, position: u64) -> DeliveryMark {
+    const fn at(self, position: u64) -> IdSuffix {
         let (mut splits, mut partitions) = (self.splits, PARTITIONS_ANY);
         while let [earlier @ .., split] = splits
             && position <= split.upto
         {
             (splits, partitions) = (earlier, split.partitions as u32);
         }
-        let mark = NonZeroU32::new(partitions << MARK_BITS | self.bits);
-        DeliveryMark(mark.expect("a cluster has at least one partition"))
+        let suffix = NonZeroU32::new(partitions << CLUSTER_BITS | self.bits);
+        IdSuffix(suffix.expect("a cluster has at least one partition"))
     }
 }
 
-impl PartialEq for ClusterMark {
+impl PartialEq for IdScheme {
     fn eq(&self, other: &Self) -> bool {
         self.bits == other.bits
     }
 }
 
-impl Eq for ClusterMark {}
+impl Eq for IdScheme {}
 
-impl DeliveryMark {
+impl IdSuffix {
     const fn id(self, partition: u16, position: u64) -> MessageId {
-        let (partitions, bits) = (self.0.get() >> MARK_BITS, self.0.get() % (1 << MARK_BITS));
+        let (partitions, bits) = (
+            self.0.get() >> CLUSTER_BITS,
+            self.0.get() % (1 << CLUSTER_BITS),
+        );
         let partition = match partitions {
             PARTITIONS_ANY => partition as u32,
             _ => partition as u32 % partitions,
         };
         let place = (position as u128) << PARTITION_BITS | partition as u128;
-        MessageId(place << MARK_BITS | bits as u128)
+        MessageId(place << CLUSTER_BITS | bits as u128)
     }
 }
 
 impl MessageId {
     /// The id of the message at a position of the partition that holds it now.
-    pub const fn new(partition: u16, position: u64, mark: ClusterMark) -> Self {
-        mark.at(position).id(partition, position)
+    pub const fn new(partition: u16, position: u64, scheme: IdScheme) -> Self {
+        scheme.at(position).id(partition, position)
     }
 
-    /// The partition in which the message was published, its position, and the mark without any splits.
-    pub const fn parts(self) -> (u16, u64, ClusterMark) {
-        let place = self.0 >> MARK_BITS;
-        let mark = ClusterMark::new(self.0 << (u128::BITS - MARK_BITS));
-        (place as u16, (place >> PARTITION_BITS) as u64, mark)
+    /// The partition in which the message was published, its position, and the scheme without any splits.
+    pub const fn parts(self) -> (u16, u64, IdScheme) {
+        let place = self.0 >> CLUSTER_BITS;
+        let scheme = IdScheme::new(self.0 << (u128::BITS - CLUSTER_BITS));
+        (place as u16, (place >> PARTITION_BITS) as u64, scheme)
     }
 
     /// Formats the id without allocating.
@@ -223,12 +226,12 @@ mod tests {
 
     use super::*;
 
-    const MARK: ClusterMark = ClusterMark::new(0xabcd_e000_0000_0000_0000_0000_0000_0000);
+    const SCHEME: IdScheme = IdScheme::new(0xabcd_e000_0000_0000_0000_0000_0000_0000);
 
     #[test]
     fn an_id_never_changes() {
         // Others keep them in their databases.
-        let id = MessageId::new(3, 7 << 16 | 2, MARK);
+        let id = MessageId::new(3, 7 << 16 | 2, SCHEME);
         assert_eq!(id.to_string(), "000000000w004003nf6y");
         assert_eq!(id.to_string().parse(), Ok(id));
         for bad in ["", "0000000007002", "0000000007002000000I", "äääääääääää"] {
@@ -242,11 +245,11 @@ mod tests {
             PartitionSplit { upto, partitions }
         }
         const SPLITS: [PartitionSplit; 2] = [split(100, 3), split(200, 6)];
-        let mark = MARK.with_splits(&SPLITS);
+        let scheme = SCHEME.with_splits(&SPLITS);
         for (position, published_in) in [(100, 2), (101, 5), (200, 5), (201, 23)] {
-            let id = MessageId::new(published_in, position, MARK);
-            assert_eq!(MessageId::new(23, position, mark), id);
-            let delivery = mark.for_delivery(Stamp::new(23, position, 0));
+            let id = MessageId::new(published_in, position, SCHEME);
+            assert_eq!(MessageId::new(23, position, scheme), id);
+            let delivery = scheme.for_delivery(Stamp::new(23, position, 0));
             assert_eq!(delivery.id(23, position), id);
         }
     }
@@ -254,12 +257,12 @@ mod tests {
     proptest! {
         #[test]
         fn texts_sort_as_places_do(a: u64, b: u64, partition: u16, published_ms in 0..1_u64 << 48) {
-            let text = |position| MessageId::new(partition, position, MARK).to_string();
+            let text = |position| MessageId::new(partition, position, SCHEME).to_string();
             prop_assert_eq!(text(a).cmp(&text(b)), a.cmp(&b));
-            prop_assert_eq!(MessageId::new(partition, a, MARK).parts(), (partition, a, MARK));
+            prop_assert_eq!(MessageId::new(partition, a, SCHEME).parts(), (partition, a, SCHEME));
             if let Some(stamp) = Stamp::new(partition, a, published_ms) {
                 prop_assert_eq!(stamp.published_ms(), published_ms);
-                prop_assert_eq!(stamp.id(MARK).to_string(), text(a));
+                prop_assert_eq!(stamp.id(SCHEME).to_string(), text(a));
             }
         }
     }

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use magpie_codec::{
-    ClusterMark, ConnAck, ConnAckProperties, Connect, ConnectProperties, Packet, ProtocolVersion,
+    ConnAck, ConnAckProperties, Connect, ConnectProperties, IdScheme, Packet, ProtocolVersion,
     ReasonCode, SenderProperty, Text,
 };
 
@@ -160,8 +160,8 @@ impl Connecting {
     }
 
     /// Enables message ids if the client requested them.
-    pub(crate) fn offer_ids(&mut self, mark: ClusterMark) {
-        self.terms.mark = wants(&self.connect, WANT_ID).then_some(mark);
+    pub(crate) fn offer_ids(&mut self, id_scheme: IdScheme) {
+        self.terms.id_scheme = wants(&self.connect, WANT_ID).then_some(id_scheme);
     }
 
     /// Enables verified senders if the client requested them.
@@ -391,7 +391,7 @@ impl Connecting {
             authentication_method: self.exchange.as_ref().map(|it| it.method().clone()),
             authentication_data: self.last_data.clone(),
             user_properties: [
-                (WANT_ID, terms.mark.is_some()),
+                (WANT_ID, terms.id_scheme.is_some()),
                 (WANT_SENDER, terms.sender == SenderProperty::Verified),
                 (WANT_LIVE, terms.wants_live),
                 (WANT_CAUGHT_UP, terms.wants_caught_up),
@@ -456,7 +456,7 @@ impl Terms {
                 .min(properties.topic_alias_maximum),
             packet_bytes_max: properties.maximum_packet_size,
             problem_information: properties.request_problem_information,
-            mark: None,
+            id_scheme: None,
             wants_live: wants(connect, WANT_LIVE),
             wants_caught_up: wants(connect, WANT_CAUGHT_UP),
             // A client that relies on the property must not see a publisher's value, even while the cluster stores no senders.

@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use magpie_codec::{
-    ClusterMark, Disconnect, MessageId, Packet, PacketId, ProtocolVersion, ReasonCode,
-    SenderProperty, TopicFilter,
+    Disconnect, IdScheme, MessageId, Packet, PacketId, ProtocolVersion, ReasonCode, SenderProperty,
+    TopicFilter,
 };
 
 use self::handshake::Handshakes;
@@ -60,7 +60,7 @@ pub(crate) struct Terms {
     /// Request Problem Information: whether the client accepts Reason Strings.
     pub(crate) problem_information: bool,
     /// Present if the client receives message ids.
-    pub(crate) mark: Option<ClusterMark>,
+    pub(crate) id_scheme: Option<IdScheme>,
     /// The client has asked for a notice at the end of each replay.
     pub(crate) wants_live: bool,
     /// It has asked for one at the end of its retained and of its queued messages.
@@ -224,10 +224,13 @@ impl Established {
                     position,
                 },
             ) => {
-                let mark = self.terms.mark.filter(|_| self.terms.problem_information);
+                let id_scheme = self
+                    .terms
+                    .id_scheme
+                    .filter(|_| self.terms.problem_information);
                 let accepted = Accepted {
                     reason: ReasonCode::Success,
-                    id: mark.map(|mark| MessageId::new(partition, position, mark)),
+                    id: id_scheme.map(|id_scheme| MessageId::new(partition, position, id_scheme)),
                 };
                 self.handle_published(ticket.number, Ok(accepted), outputs)
             }

@@ -255,13 +255,17 @@ impl Inflight {
     }
 
     /// A number above those of all present entries, until they are released.
-    pub(crate) fn mark(&self) -> u64 {
+    pub(crate) fn boundary(&self) -> u64 {
         self.next_number
     }
 
-    /// Whether the entries below a mark were sent, at QoS 2 with their PUBREL.
-    pub(crate) fn has_sent(&self, mark: u64) -> bool {
-        let mut earlier = self.slots.iter().flatten().filter(|it| it.number < mark);
+    /// Whether the entries below a boundary were sent, at QoS 2 with their PUBREL.
+    pub(crate) fn has_sent(&self, boundary: u64) -> bool {
+        let mut earlier = self
+            .slots
+            .iter()
+            .flatten()
+            .filter(|it| it.number < boundary);
         earlier.all(|it| match it.qos() {
             QoS::ExactlyOnce => it.step == Step::Released,
             _ => it.step == Step::Published,

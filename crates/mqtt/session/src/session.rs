@@ -146,13 +146,13 @@ impl Session {
     }
 
     /// Marks the deliveries that have begun so far, for [`has_sent`](Self::has_sent).
-    pub fn mark_deliveries(&self) -> u64 {
-        self.inflight.mark()
+    pub fn identify_deliveries(&self) -> u64 {
+        self.inflight.boundary()
     }
 
-    /// Whether the client's application can have all deliveries before a mark: each was sent on this connection, at QoS 2 with its PUBREL.
-    pub fn has_sent(&self, mark: u64) -> bool {
-        self.inflight.has_sent(mark)
+    /// Whether the client's application can have all deliveries before a boundary: each was sent on this connection, at QoS 2 with its PUBREL.
+    pub fn has_sent(&self, boundary: u64) -> bool {
+        self.inflight.has_sent(boundary)
     }
 
     /// How long to keep the session after its connection closes, in seconds. 0 means not at all, and `u32::MAX` means forever.

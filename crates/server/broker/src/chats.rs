@@ -34,7 +34,7 @@ use crate::delivery::history::{Code, Failure, Reader};
 use crate::limits::startups::Startups;
 
 pub use list::{Chat, ChatList, ChatQuery, Timeline, TimelineQuery, Unread, parse_filter};
-pub use markers::{MarkRequest, Marked};
+pub use markers::{MarkerRequest, MarkerState};
 
 /// The chats of all users, as one node serves them.
 pub struct Chats {

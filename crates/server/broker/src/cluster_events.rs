@@ -74,12 +74,12 @@ pub(crate) async fn run(
                     updated,
                 ));
             }
-            Event::Marked(marks) => {
-                for mark in &marks {
-                    let mut others = registry.of_user(&mark.user);
-                    others.retain(|it| it.client() != Some(&mark.by));
+            Event::MarkersChanged(changes) => {
+                for change in &changes {
+                    let mut others = registry.of_user(&change.user);
+                    others.retain(|it| it.client() != Some(&change.by));
                     for notice in (!others.is_empty())
-                        .then(|| notices_of(&cluster, mark))
+                        .then(|| notices_of(&cluster, change))
                         .into_iter()
                         .flatten()
                     {

@@ -11,6 +11,6 @@ mod recent_map;
 pub(crate) mod repeats;
 pub(crate) mod session;
 pub(crate) mod slots;
-pub(crate) mod spent_budgets;
+pub(crate) mod spent_limiters;
 pub(crate) mod startups;
 pub(crate) mod token_bucket;

@@ -72,9 +72,9 @@ pub struct MemoryUsage {
 
 /// The budget of one node. Cheap to clone. The default has no limit, and never restricts anything.
 #[derive(Clone, Default)]
-pub struct Memory(Option<Arc<Budget>>);
+pub struct Memory(Option<Arc<Meter>>);
 
-struct Budget {
+struct Meter {
     limit_bytes: u64,
     meter: Box<dyn Fn() -> Option<Sample> + Send + Sync>,
     /// The latest sample and its time. The lock also orders the updates of `pressure`.
@@ -113,7 +113,7 @@ impl Memory {
         limit_bytes: u64,
         meter: impl Fn() -> Option<Sample> + Send + Sync + 'static,
     ) -> io::Result<Self> {
-        let budget = Arc::new(Budget {
+        let meter = Arc::new(Meter {
             limit_bytes,
             meter: Box::new(meter),
             latest: Mutex::new((Sample::default(), Instant::now())),
@@ -127,31 +127,31 @@ impl Memory {
             paced_read: tokio::sync::Mutex::default(),
             actions: Actions::register(),
         });
-        budget.sample();
-        let sampled = Arc::downgrade(&budget);
+        meter.sample();
+        let sampled = Arc::downgrade(&meter);
         let thread = thread::Builder::new().name("memory".to_owned());
         thread.spawn(move || sample_on(&sampled))?;
-        Ok(Self(Some(budget)))
+        Ok(Self(Some(meter)))
     }
 
     /// `None` without a limit.
     pub fn usage(&self) -> Option<MemoryUsage> {
-        let budget = self.0.as_ref()?;
-        let sample = budget.latest.lock().0;
-        let summary = budget.summary.lock();
+        let meter = self.0.as_ref()?;
+        let sample = meter.latest.lock().0;
+        let summary = meter.summary.lock();
         Some(MemoryUsage {
-            limit_bytes: budget.limit_bytes,
+            limit_bytes: meter.limit_bytes,
             sample,
             connection_bytes: summary.connection_bytes,
             backlog_bytes: summary.backlog_bytes,
-            reserved_bytes: budget.reserved_bytes.load(Relaxed),
+            reserved_bytes: meter.reserved_bytes.load(Relaxed),
         })
     }
 
     #[inline]
     pub(crate) fn pressure(&self) -> Pressure {
         match &self.0 {
-            Some(budget) => budget.pressure(),
+            Some(meter) => meter.pressure(),
             None => Pressure::NONE,
         }
     }
@@ -167,10 +167,10 @@ impl Memory {
     /// Sets memory aside, if that much is free beside the other reservations. A little always is.
     #[must_use]
     pub fn reserve(&self, bytes: u64) -> Option<Reservation> {
-        if let Some(budget) = &self.0 {
-            let capacity = budget.reservable_bytes();
+        if let Some(meter) = &self.0 {
+            let capacity = meter.reservable_bytes();
             let add = |reserved: u64| reserved.checked_add(bytes).filter(|it| *it <= capacity);
-            (budget.reserved_bytes.fetch_update(Relaxed, Relaxed, add)).ok()?;
+            (meter.reserved_bytes.fetch_update(Relaxed, Relaxed, add)).ok()?;
         }
         let memory = self.clone();
         Some(Reservation { memory, bytes })
@@ -178,8 +178,8 @@ impl Memory {
 
     /// Whether reservations take over half of what is available to them.
     pub fn is_contended(&self) -> bool {
-        let budget = self.0.as_ref();
-        budget.is_some_and(|it| it.reserved_bytes.load(Relaxed) > it.reservable_bytes() / 2)
+        let meter = self.0.as_ref();
+        meter.is_some_and(|it| it.reserved_bytes.load(Relaxed) > it.reservable_bytes() / 2)
     }
 
     /// Runs a read of stored messages in its turn. A read cannot be stopped once it has begun, so
@@ -199,17 +199,14 @@ impl Memory {
         read: impl Future<Output = T>,
         bytes_of: impl FnOnce(&T) -> usize,
     ) -> T {
-        let Some(budget) = &self.0 else {
+        let Some(meter) = &self.0 else {
             return read.await;
         };
         let mut read = pin!(read);
         let in_turn = {
             // The semaphore is never closed.
-            let _turn = budget
-                .read_turns
-                .acquire_many(budget.turns_per_read())
-                .await;
-            let _alone = self.await_allowance(budget, paced_from).await;
+            let _turn = meter.read_turns.acquire_many(meter.turns_per_read()).await;
+            let _alone = self.await_allowance(meter, paced_from).await;
             tokio::time::timeout(READ_TURN_MAX, &mut read).await
         };
         let result = match in_turn {
@@ -222,14 +219,14 @@ impl Memory {
 
     async fn await_allowance<'a>(
         &self,
-        budget: &'a Budget,
+        meter: &'a Meter,
         paced_from: Level,
     ) -> Option<tokio::sync::MutexGuard<'a, ()>> {
-        if budget.pressure().level < paced_from {
+        if meter.pressure().level < paced_from {
             return None;
         }
-        let alone = budget.paced_read.lock().await;
-        while budget.pressure().level >= paced_from && !self.has_allowance() {
+        let alone = meter.paced_read.lock().await;
+        while meter.pressure().level >= paced_from && !self.has_allowance() {
             tokio::time::sleep(SAMPLE_EVERY).await;
         }
         Some(alone)
@@ -238,67 +235,67 @@ impl Memory {
     /// Records that a large amount was read into memory. A burst thus causes its own samples, and
     /// cannot outrun the thread.
     pub(crate) fn count(&self, bytes: usize) {
-        let Some(budget) = &self.0 else {
+        let Some(meter) = &self.0 else {
             return;
         };
-        if budget.pressure().level >= Level::Low {
+        if meter.pressure().level >= Level::Low {
             self.spend_allowance(bytes);
         }
-        let unsampled = budget.unsampled_bytes.fetch_add(bytes as u64, Relaxed);
-        if unsampled > budget.limit_bytes / 128 && !budget.latest.is_locked() {
-            budget.sample();
+        let unsampled = meter.unsampled_bytes.fetch_add(bytes as u64, Relaxed);
+        if unsampled > meter.limit_bytes / 128 && !meter.latest.is_locked() {
+            meter.sample();
         }
     }
 
     /// Deducts a step of paused work that [`count`](Self::count) does not deduct.
     pub(crate) fn spend_allowance(&self, bytes: usize) {
-        if let Some(budget) = &self.0 {
-            budget.allowance.fetch_sub(bytes as i64, Relaxed);
+        if let Some(meter) = &self.0 {
+            meter.allowance.fetch_sub(bytes as i64, Relaxed);
         }
     }
 
     /// Whether paused work may take another step. The caller [counts](Self::count) it.
     pub(crate) fn has_allowance(&self) -> bool {
-        let budget = self.0.as_ref();
-        budget.is_none_or(|it| it.allowance.load(Relaxed) > 0)
+        let meter = self.0.as_ref();
+        meter.is_none_or(|it| it.allowance.load(Relaxed) > 0)
     }
 
     /// Whether to refuse all new connections. A node whose state alone fills its memory still
     /// accepts some, because clients must be able to delete data and to receive their queues.
     pub(crate) fn refuses_connections(&self, connections: usize) -> bool {
-        self.0.as_ref().is_some_and(|budget| {
-            budget.pressure().level == Level::Critical
-                && connections as u64 * CONNECTION_BYTES > budget.limit_bytes / 32
+        self.0.as_ref().is_some_and(|meter| {
+            meter.pressure().level == Level::Critical
+                && connections as u64 * CONNECTION_BYTES > meter.limit_bytes / 32
         })
     }
 
     /// Whether to refuse a new connection of this user, because its connections fill the memory.
     /// All clients without a user name count as one user.
     pub(crate) fn refuses_user(&self, user: Option<&Text>) -> bool {
-        self.0.as_ref().is_some_and(|budget| {
-            if budget.pressure().level < Level::Low {
+        self.0.as_ref().is_some_and(|meter| {
+            if meter.pressure().level < Level::Low {
                 return false;
             }
-            let majority = &budget.summary.lock().majority;
-            majority.user.as_ref() == user && majority.surplus_bytes > budget.limit_bytes / 8
+            let majority = &meter.summary.lock().majority;
+            majority.user.as_ref() == user && majority.surplus_bytes > meter.limit_bytes / 8
         })
     }
 
     /// An equal part of the free memory for each of `count` holders.
     pub(crate) fn part_of_free(&self, count: usize) -> u64 {
-        let budget = self.0.as_ref();
-        budget.map_or(u64::MAX, |it| it.free_bytes() / count.max(1) as u64)
+        let meter = self.0.as_ref();
+        meter.map_or(u64::MAX, |it| it.free_bytes() / count.max(1) as u64)
     }
 
     /// Counts what was done for lack of memory. The governor logs it.
     pub fn note(&self, action: Action, count: u64) {
-        if let Some(budget) = self.0.as_ref().filter(|_| count > 0) {
-            budget.actions.note(action, count);
+        if let Some(meter) = self.0.as_ref().filter(|_| count > 0) {
+            meter.actions.note(action, count);
         }
     }
 }
 
-impl Budget {
+impl Meter {
     #[inline]
     fn pressure(&self) -> Pressure {
         Pressure::unpack(self.pressure.load(Relaxed))
@@ -344,19 +341,19 @@ fn read_turns(limit_bytes: u64) -> u64 {
 }
 
 /// It also warns, because the governor does not run yet while a node loads its state.
-fn sample_on(budget: &Weak<Budget>) {
+fn sample_on(meter: &Weak<Meter>) {
     let warnings = Throttle::new(WARN_EVERY);
-    while let Some(budget) = budget.upgrade() {
-        let used = budget.sample().used_bytes;
-        if budget.pressure().level >= Level::Low && warnings.admits() {
+    while let Some(meter) = meter.upgrade() {
+        let used = meter.sample().used_bytes;
+        if meter.pressure().level >= Level::Low && warnings.admits() {
             warn!(
                 used_mib = used >> 20,
-                limit_mib = budget.limit_bytes >> 20,
+                limit_mib = meter.limit_bytes >> 20,
                 "the node is near its memory limit; if its data alone needs more, raise the limit, or the system kills the node"
             );
         }
-        let tight = Level::Tight.begins_at(budget.limit_bytes);
-        drop(budget);
+        let tight = Level::Tight.begins_at(meter.limit_bytes);
+        drop(meter);
         let fills_in = Duration::from_millis(tight.saturating_sub(used) / FILLED_BYTES_PER_MS);
         thread::sleep(fills_in.clamp(SAMPLE_EVERY, SAMPLE_EVERY_MAX));
     }
@@ -364,8 +361,8 @@ fn sample_on(budget: &Weak<Budget>) {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        if let Some(budget) = &self.memory.0 {
-            budget.reserved_bytes.fetch_sub(self.bytes, Relaxed);
+        if let Some(meter) = &self.memory.0 {
+            meter.reserved_bytes.fetch_sub(self.bytes, Relaxed);
         }
     }
 }

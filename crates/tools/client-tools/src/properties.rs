@@ -33,7 +33,7 @@ impl Properties {
             any: !words.is_empty(),
             ..Self::default()
         };
-        let mut words = words.iter().map(|word| word.trim_start_matches(MARK));
+        let mut words = words.iter().map(|word| word.trim_start_matches(SENTINEL));
         while let Some(command) = words.next() {
             let command = &command.to_lowercase();
             let property = words
@@ -110,14 +110,14 @@ pub fn mark_values(words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
         }
         let is_pair = property.eq_ignore_ascii_case("user-property");
         for value in rest.iter_mut().take(if is_pair { 2 } else { 1 }) {
-            *value = OsString::from_iter([MARK.as_ref(), value.as_os_str()]);
+            *value = OsString::from_iter([SENTINEL.as_ref(), value.as_os_str()]);
         }
     }
     words
 }
 
 /// No command-line argument can contain NUL.
-const MARK: &str = "\0";
+const SENTINEL: &str = "\0";
 const COMMANDS: [&str; 6] = [
     "connect",
     "publish",

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use bytes::{Buf as _, BufMut as _};
 use magpie_backup::{Header, Piece, Writer};
-use magpie_codec::{ClusterMark, MessageId};
+use magpie_codec::{IdScheme, MessageId};
 use magpie_history::{BlockWriter, Entry};
 use magpie_state::{HistoryRules, PartitionId, Position, partition_of};
 use serde::Serialize;
@@ -29,7 +29,7 @@ pub(crate) struct History {
     pub(crate) rules: Vec<Rule>,
     pub(crate) message_bytes_max: usize,
     partitions: u16,
-    mark: ClusterMark,
+    scheme: IdScheme,
     now_ms: u64,
     sorter: Sorter,
 }
@@ -48,7 +48,7 @@ impl History {
             rules,
             message_bytes_max: 0,
             partitions: header.partitions,
-            mark: ClusterMark::new(header.cluster.0),
+            scheme: IdScheme::new(header.cluster.0),
             now_ms: header.started_ms,
             sorter: Sorter::new(scratch),
         }
@@ -91,7 +91,7 @@ impl History {
         MessageId::new(
             partition_of(topic, self.partitions).0,
             position.0,
-            self.mark,
+            self.scheme,
         )
     }
 
@@ -155,7 +155,7 @@ impl History {
                     write_mapping(
                         &mut map,
                         draft,
-                        MessageId::new(partition.0, position, self.mark),
+                        MessageId::new(partition.0, position, self.scheme),
                     )
                 };
                 let pieces = rule.pieces(partition, output.index);

@@ -148,7 +148,7 @@ impl IdKind {
             return Self::Integer(value);
         }
         match (id.parse::<MessageId>(), id.as_bytes().last_chunk()) {
-            (Ok(_), Some(mark)) => Self::Message(*mark),
+            (Ok(_), Some(scheme)) => Self::Message(*scheme),
             _ => Self::Text,
         }
     }

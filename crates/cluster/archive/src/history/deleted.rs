@@ -36,7 +36,7 @@ impl HistoryTasks {
             }
         }
         let archive = Arc::clone(archive);
-        report(blocking(move || archive.store.save_deleted_marks()).await?);
+        report(blocking(move || archive.store.save_deleted_watermarks()).await?);
         Ok(())
     }
 }

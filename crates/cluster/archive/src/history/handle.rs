@@ -117,7 +117,8 @@ impl History {
     #[inline]
     pub fn has_false_claim(&self, message: &Message) -> bool {
         message.has_unverified_amendment()
-            && (message.claims_id_of(self.control.mark()) || self.edit_window_s(message).is_some())
+            && (message.claims_id_of(self.control.id_scheme())
+                || self.edit_window_s(message).is_some())
     }
 
     /// The reason why the restrictions of a rule refuse a client's message, if they do.

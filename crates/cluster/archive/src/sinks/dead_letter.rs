@@ -5,7 +5,7 @@ use magpie_sink::Event;
 use magpie_state::{ORIGINAL_ID_PROPERTY, ORIGINAL_TOPIC_PROPERTY, Sink};
 
 /// The user property that marks a dead letter. Its value is the name of the sink.
-const MARK: &str = "magpie-dead-letter";
+const SINK_PROPERTY: &str = "magpie-dead-letter";
 
 /// Returns `None` if the message is a dead letter of one of `all` sinks, so that they cannot pass one back and forth. The mark alone does not
 /// make it one, because any publisher can set that. A message above `bytes_max` loses its payload and properties.
@@ -27,7 +27,7 @@ pub(super) fn of(
         ..original.clone()
     };
     let mut added = vec![
-        (MARK, sink.name.clone()),
+        (SINK_PROPERTY, sink.name.clone()),
         ("magpie-reason", reason.to_owned()),
         (ORIGINAL_TOPIC_PROPERTY, original.topic.as_str().to_owned()),
         (ORIGINAL_ID_PROPERTY, event.id.to_string()),
@@ -56,20 +56,20 @@ pub(super) fn of(
 
 /// Whether the message is one of this sink's own dead letters, which it never sends.
 pub(super) fn is_from(sink: &Sink, message: &Message) -> bool {
-    message.topic.as_str() == sink.dead_letter_topic && mark_of(message) == Some(sink.name.as_str())
+    message.topic.as_str() == sink.dead_letter_topic && sink_of(message) == Some(sink.name.as_str())
 }
 
 /// The topic of the rejected message, if this one claims to be its dead letter.
 pub(super) fn original_topic(message: &Message) -> Option<&str> {
-    mark_of(message)?;
+    sink_of(message)?;
     let mut pairs = message.properties.as_ref()?.user_properties.iter();
     let (_, topic) = pairs.find(|it| it.0.as_str() == ORIGINAL_TOPIC_PROPERTY)?;
     Some(topic.as_str())
 }
 
-fn mark_of(message: &Message) -> Option<&str> {
+fn sink_of(message: &Message) -> Option<&str> {
     let (name, value) = message.properties.as_ref()?.user_properties.first()?;
-    (name.as_str() == MARK).then_some(value.as_str())
+    (name.as_str() == SINK_PROPERTY).then_some(value.as_str())
 }
 
 #[cfg(test)]
@@ -110,7 +110,7 @@ mod tests {
             of(&all[0], &all, &event, "rejected", usize::MAX, 0)
         };
         let properties = MessageProperties {
-            user_properties: vec![(Text::from_static(MARK), Text::from_static("db"))],
+            user_properties: vec![(Text::from_static(SINK_PROPERTY), Text::from_static("db"))],
             ..MessageProperties::default()
         };
         let letter = letter_of(Message {

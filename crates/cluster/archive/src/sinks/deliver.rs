@@ -71,7 +71,7 @@ enum Next {
     /// No message is left. The next read follows after at least this time.
     Wait(Duration),
     /// The receiver has asked this node to wait.
-    Hold(Duration),
+    Delay(Duration),
     Retry(String),
     /// Like `Retry`, with an alarm.
     Refused(String),
@@ -159,7 +159,7 @@ impl<'a> Delivery<'a> {
                         () = self.outlet.closed.cancelled() => {}
                     }
                 }
-                Next::Hold(rest) => self.wait(rest).await?,
+                Next::Delay(rest) => self.wait(rest).await?,
                 Next::Retry(reason) => self.back_off(reason).await?,
                 Next::Refused(reason) => {
                     self.note(|notes| notes.is_refused = true);
@@ -221,8 +221,8 @@ impl<'a> Delivery<'a> {
                 done += 1;
                 continue;
             }
-            if let Some(rest) = outlet.held_for() {
-                return Some(Next::Hold(rest));
+            if let Some(rest) = outlet.delayed_for() {
+                return Some(Next::Delay(rest));
             }
             let is_examined = link.suspects(&events[0]);
             let events = if is_examined { &events[..1] } else { events };
@@ -278,7 +278,7 @@ impl<'a> Delivery<'a> {
             kind, mut reason, ..
         } = failure;
         if let Some(duration) = failure.retry_after {
-            outlet.hold(duration);
+            outlet.delay(duration);
         }
         let unaccepted = request.events.len() - request.accepted;
         let is_retried = matches!(
@@ -352,7 +352,7 @@ impl<'a> Delivery<'a> {
             archive: Arc::clone(&self.archive),
             outlet: Arc::clone(self.outlet),
             partition: self.partition,
-            mark: self.sinks.control.mark(),
+            scheme: self.sinks.control.id_scheme(),
             cursor,
             window_end,
             batch_max,

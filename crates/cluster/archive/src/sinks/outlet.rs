@@ -56,7 +56,7 @@ pub(super) struct Outlet {
     pub(super) pause_senders: Option<NonZeroU8>,
     pub(super) closed: CancellationToken,
     /// The receiver has asked for no request before this time.
-    held_until: parking_lot::Mutex<Option<Instant>>,
+    delayed_until: parking_lot::Mutex<Option<Instant>>,
 }
 
 impl Outlet {
@@ -86,7 +86,7 @@ impl Outlet {
             rejections: parking_lot::Mutex::default(),
             pause_senders,
             closed: CancellationToken::new(),
-            held_until: parking_lot::Mutex::default(),
+            delayed_until: parking_lot::Mutex::default(),
         }
     }
 
@@ -95,14 +95,14 @@ impl Outlet {
     }
 
     /// Keeps all partitions of this node from sending for a while.
-    pub(super) fn hold(&self, duration: Duration) {
-        let mut until = self.held_until.lock();
+    pub(super) fn delay(&self, duration: Duration) {
+        let mut until = self.delayed_until.lock();
         *until = (*until).max(Some(Instant::now() + duration));
     }
 
-    /// The rest of a [`hold`](Self::hold).
-    pub(super) fn held_for(&self) -> Option<Duration> {
-        let rest = (*self.held_until.lock())?.saturating_duration_since(Instant::now());
+    /// The rest of a [`delay`](Self::delay).
+    pub(super) fn delayed_for(&self) -> Option<Duration> {
+        let rest = (*self.delayed_until.lock())?.saturating_duration_since(Instant::now());
         (!rest.is_zero()).then_some(rest)
     }
 

@@ -3,7 +3,7 @@
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
-use magpie_codec::{ClusterMark, MessageId, TopicName};
+use magpie_codec::{IdScheme, MessageId, TopicName};
 use magpie_failpoint::Size;
 use magpie_history::{Entry, Error, Selection, Span, Topics, View, scan};
 use magpie_sink::{BATCH_BYTES, Event, Shaped};
@@ -44,7 +44,7 @@ pub(super) struct PageReader {
     pub(super) archive: Arc<Archive>,
     pub(super) outlet: Arc<Outlet>,
     pub(super) partition: PartitionId,
-    pub(super) mark: ClusterMark,
+    pub(super) scheme: IdScheme,
     pub(super) cursor: SinkCursor,
     /// The end of the previous page's window. A window does not grow between retries, so that each retry sends the same messages.
     pub(super) window_end: u64,
@@ -267,12 +267,13 @@ impl PageReader {
             HistoryRule::edit_window_s(rules, &decoded.message.topic).is_some()
         };
         if decoded.message.has_unverified_amendment()
-            && (decoded.message.claims_id_of(self.mark) || self.archive.group.with_state(has_edits))
+            && (decoded.message.claims_id_of(self.scheme)
+                || self.archive.group.with_state(has_edits))
         {
             decoded.message = decoded.message.without_amendment().into();
         }
         Ok(Event {
-            id: MessageId::new(self.partition.0, entry.position, self.mark),
+            id: MessageId::new(self.partition.0, entry.position, self.scheme),
             published_ms: decoded.published_ms,
             qos: decoded.qos,
             retain: decoded.retain,

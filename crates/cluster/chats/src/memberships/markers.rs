@@ -6,7 +6,7 @@
 use futures::future::BoxFuture;
 use magpie_codec::{Text, TopicName};
 use magpie_partitions::stream::Stream;
-use magpie_partitions::{Committed, Error, Exception, Mark};
+use magpie_partitions::{Committed, Error, Exception, MarkerChange};
 use magpie_state::{
     ClientId, Position, Record, TextChange, TopicMembership, TopicMembershipRecord, partition_of,
 };
@@ -73,15 +73,15 @@ impl TopicMemberships {
     /// The change may still take effect; retrying is safe.
     pub fn mark(
         &self,
-        mark: Mark,
+        change: MarkerChange,
         hurry: Option<Hurry>,
     ) -> BoxFuture<'_, Result<Option<MarkedMembership>, Error>> {
         Box::pin(async move {
-            let user = mark.user.clone();
-            let chat = mark.chat.clone();
-            let read = mark.read.unwrap_or(Position::START);
+            let user = change.user.clone();
+            let chat = change.chat.clone();
+            let read = change.read.unwrap_or(Position::START);
             let partitions = &self.partitions;
-            let Outcome { index, exception } = match (hurry, mark.muted_until_ms) {
+            let Outcome { index, exception } = match (hurry, change.muted_until_ms) {
                 (Some(hurry), None) => {
                     let rounds = &self.marker_rounds;
                     rounds.commit(partitions, (user, chat, read), hurry).await?
@@ -95,9 +95,9 @@ impl TopicMemberships {
             if exception == Some(Exception::Refused) {
                 return Ok(None);
             }
-            let membership = self.one(&mark.user, mark.chat.as_str(), index).await?;
+            let membership = self.one(&change.user, change.chat.as_str(), index).await?;
             if let Some(membership) = &membership {
-                self.notify(&mark, membership, exception.is_none());
+                self.notify(&change, membership, exception.is_none());
             }
             Ok(membership.map(|it| (it, index)))
         })
@@ -166,21 +166,21 @@ impl TopicMemberships {
     }
 
     /// Watchers also get a marker that has not moved: the attempt that moved it may have failed before its notice.
-    fn notify(&self, mark: &Mark, membership: &TopicMembership, is_changed: bool) {
-        let receipt = mark
+    fn notify(&self, change: &MarkerChange, membership: &TopicMembership, is_changed: bool) {
+        let receipt = change
             .read
             .filter(|_| membership.options.receipts)
-            .map(|_| membership.receipt().0);
+            .map(|_| membership.read_receipt().0);
         if is_changed || receipt.is_some() {
             self.notices.send(proto::ChatNotice {
-                user: mark.user.to_string(),
-                chat: mark.chat.to_string(),
-                by: mark.by.to_string(),
-                read: mark
+                user: change.user.to_string(),
+                chat: change.chat.to_string(),
+                by: change.by.to_string(),
+                read: change
                     .read
                     .filter(|_| is_changed)
                     .map(|_| membership.read().0),
-                muted_until_ms: mark
+                muted_until_ms: change
                     .muted_until_ms
                     .filter(|_| is_changed)
                     .map(|_| membership.marker.muted_until_ms),

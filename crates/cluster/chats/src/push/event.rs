@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use magpie_codec::{
-    ClusterMark, Message, MessageId, MessageProperties, Text, TopicName, UserProperties,
+    IdScheme, Message, MessageId, MessageProperties, Text, TopicName, UserProperties,
 };
 use magpie_state::{PartitionId, Position, Publish, preview_properties};
 use serde::Serialize;
@@ -101,7 +101,7 @@ enum Preview<'a> {
 /// `range` is the place of the preview in the payload.
 fn sources_of(
     partition: PartitionId,
-    mark: ClusterMark,
+    scheme: IdScheme,
     summary: &Summary,
     edit: Option<(Position, Option<&Text>)>,
     range: Range<usize>,
@@ -110,7 +110,7 @@ fn sources_of(
     let range = (summary.count > 1 || edit.is_some()).then_some(range);
     let versions = [(summary.newest.position, summary.sender.as_ref())];
     let versions = versions.into_iter().chain(edit);
-    let versions = versions.map(|(at, by)| (MessageId::new(partition.0, at.0, mark), by));
+    let versions = versions.map(|(at, by)| (MessageId::new(partition.0, at.0, scheme), by));
     Sources {
         properties: preview_properties(&summary.newest.topic, versions, range),
         expires_ms: summary.all_expire_ms,
@@ -120,7 +120,7 @@ fn sources_of(
 /// Turns a page of recipients of `summaries` into events. Stops after the event that reaches `bytes_max` in all.
 pub(super) fn compose(
     partition: PartitionId,
-    mark: ClusterMark,
+    scheme: IdScheme,
     summaries: &[Summary],
     page: Page,
     previews: &Previews,
@@ -135,7 +135,7 @@ pub(super) fn compose(
     };
     let mut rest = &page.recipients[..];
     let mut bytes = 0;
-    let id_of = |it: Position| MessageId::new(partition.0, it.0, mark).to_string();
+    let id_of = |it: Position| MessageId::new(partition.0, it.0, scheme).to_string();
     let mention = |it: &Recipient| {
         let summary = summaries[it.message as usize].mention_of(it)?;
         Some(summary.newest.position)
@@ -184,7 +184,7 @@ pub(super) fn compose(
         });
         let edit = previews.edit_of(summary);
         let sources =
-            preview.map(|it| sources_of(partition, mark, summary, edit, it.range_in(&payload)));
+            preview.map(|it| sources_of(partition, scheme, summary, edit, it.range_in(&payload)));
         let properties = sources.iter().flat_map(|it| &it.properties);
         bytes += payload.len() + properties.map(|it| it.1.len()).sum::<usize>();
         events.sources.push(sources);

@@ -1,6 +1,5 @@
 use magpie_codec::{
-    ClusterMark, MENTION_PROPERTY, MENTIONS_MAX, Message, MessageId, MessageProperties, QoS,
-    TopicName,
+    IdScheme, MENTION_PROPERTY, MENTIONS_MAX, Message, MessageId, MessageProperties, QoS, TopicName,
 };
 use magpie_partitions::Later;
 use magpie_state::{Epoch, ErasedBy, Extensions, Publish, Reach, Source};
@@ -10,7 +9,7 @@ use super::recipients::Page;
 use super::*;
 use crate::proto;
 
-const MARK: ClusterMark = ClusterMark::new(7 << 108);
+const SCHEME: IdScheme = IdScheme::new(7 << 108);
 const HERE: PartitionId = PartitionId(3);
 const NOW: Later = Later::fixed(3000);
 
@@ -67,7 +66,7 @@ fn reply(recipients: &[(u32, &str)], is_truncated: bool) -> proto::RecipientsRep
 fn compose(summaries: &[Summary], page: Page, bytes_max: usize) -> event::Events {
     event::compose(
         HERE,
-        MARK,
+        SCHEME,
         summaries,
         page,
         &preview::Previews::default(),
@@ -90,8 +89,8 @@ fn an_event_describes_the_newest_message_that_has_not_expired() {
         publish("chat/1", "phone", b"expired", Some(2)),
     ];
     let expected = json!({
-        "topic": "chat/1", "id": MessageId::new(3, 3, MARK).to_string(), "time_ms": 1000, "sender": "ann", "count": 3,
-        "senders": {"ann": MessageId::new(3, 3, MARK).to_string()},
+        "topic": "chat/1", "id": MessageId::new(3, 3, SCHEME).to_string(), "time_ms": 1000, "sender": "ann", "count": 3,
+        "senders": {"ann": MessageId::new(3, 3, SCHEME).to_string()},
         "payload_bytes": 5, "clients": {"a\"b": null},
     });
     assert_eq!(event_of(round_of(0, &messages)), expected);
@@ -138,7 +137,7 @@ fn event_by(senders: impl IntoIterator<Item = Option<String>>) -> Value {
 
 #[test]
 fn an_event_lists_the_newest_senders_and_says_if_there_are_more() {
-    let id = |position| MessageId::new(HERE.0, position, MARK).to_string();
+    let id = |position| MessageId::new(HERE.0, position, SCHEME).to_string();
     let event = event_by(["ann", "ben", "ann"].map(|it| Some(it.to_owned())));
     assert_eq!(event["senders"], json!({"ann": id(3), "ben": id(2)}));
     assert_eq!(event.get("more_senders"), None);
@@ -157,7 +156,7 @@ fn an_event_lists_the_newest_senders_and_says_if_there_are_more() {
 fn a_withdrawal_to_a_large_group_is_split_into_bounded_events() {
     let names = Vec::from_iter((0..10_000).map(|it| (format!("user-{it:05}"), None)));
     let topic = TopicName::from_static("a");
-    let id = MessageId::new(3, 3, MARK);
+    let id = MessageId::new(3, 3, SCHEME);
     let (payload, count) = event::withdrawal(&topic, id, (true, false), &names);
     assert!((16 << 10..33 << 10).contains(&payload.len()));
     let users = Vec::from_iter(names[..count].iter().map(|it| &it.0));
@@ -392,7 +391,7 @@ fn only_an_unread_mention_by_another_user_pushes_through_a_mute() {
         let event: Value = serde_json::from_slice(it).expect("JSON");
         json!([event["users"], event["id"], event["mentions"]])
     });
-    let id = |position| MessageId::new(HERE.0, position, MARK).to_string();
+    let id = |position| MessageId::new(HERE.0, position, SCHEME).to_string();
     let expected = [
         json!([["ben"], id(2), {"ben": id(2)}]),
         json!([["dan", "fay"], id(3), {"dan": id(1)}]),

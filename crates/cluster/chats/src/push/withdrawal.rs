@@ -308,7 +308,7 @@ impl Leader<'_> {
             // A split has copied the queue.
             return Some(true);
         }
-        let id = MessageId::new(self.partition.0, position.0, self.push.control.mark());
+        let id = MessageId::new(self.partition.0, position.0, self.push.control.id_scheme());
         let by_membership = matches(&self.push.member_filters, topic);
         let is_broadcast = matches(&self.push.broadcast_filters, topic);
         let (names, is_complete) = match self.sent.as_ref()?.recipients(topic, position, &done.0) {

@@ -152,7 +152,8 @@ impl Eraser {
         topic: &TopicName,
         (partition, at): (PartitionId, Position),
     ) -> Option<Publish> {
-        let id = |position: Position| MessageId::new(partition.0, position.0, self.control.mark());
+        let id =
+            |position: Position| MessageId::new(partition.0, position.0, self.control.id_scheme());
         let what = match erasure {
             Erasure::Message(_, position) => format!("message:{}", id(*position)),
             Erasure::Topic(_) => "topic".to_owned(),

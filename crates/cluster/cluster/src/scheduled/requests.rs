@@ -68,7 +68,12 @@ impl Scheduler {
     pub fn cancel(&self, id: MessageId) -> BoxFuture<'_, Result<bool, Error>> {
         // After a restore to more partitions, several accept the id.
         let places = self.partitions.all().filter_map(|it| {
-            position_of(id, Some(it), (self.control.mark(), self.partitions.count())).ok()
+            position_of(
+                id,
+                Some(it),
+                (self.control.id_scheme(), self.partitions.count()),
+            )
+            .ok()
         });
         Box::pin(
             self.change_schedules(

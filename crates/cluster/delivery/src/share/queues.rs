@@ -17,14 +17,14 @@ pub(super) struct Queues {
     /// The generation of the state that the groups reflect; `None` before the first update.
     generation: Option<u64>,
     by_topic: GroupIndex,
-    groups: Budgeted,
+    groups: Totalled,
     /// The groups that have queued messages or must fetch some, unless they are suspended.
     active: BTreeSet<ShareGroupId>,
 }
 
 /// The queues with their totals.
 #[derive(Default)]
-struct Budgeted {
+struct Totalled {
     by_id: HashMap<ShareGroupId, Pending>,
     messages: usize,
     bytes: usize,
@@ -44,9 +44,9 @@ impl Queues {
         Self {
             generation: None,
             by_topic: GroupIndex::default(),
-            groups: Budgeted {
+            groups: Totalled {
                 bytes_max,
-                ..Budgeted::default()
+                ..Totalled::default()
             },
             active: BTreeSet::new(),
         }
@@ -190,7 +190,7 @@ impl Queues {
     }
 }
 
-impl Budgeted {
+impl Totalled {
     fn change<T>(&mut self, id: ShareGroupId, change: impl FnOnce(&mut Pending) -> T) -> Option<T> {
         let pending = self.by_id.get_mut(&id)?;
         self.messages -= pending.ready();

@@ -31,14 +31,14 @@ pub(super) struct Columns {
     next: u32,
     gone: u32,
     /// Some places of each chain, by topic and position, at which a search can begin.
-    marks: BTreeMap<(u32, Position), Mark>,
+    waypoints: BTreeMap<(u32, Position), Waypoint>,
     /// Their numbers, ascending.
     marked: VecDeque<u32>,
 }
 
 /// A place in a topic's chain.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Mark {
+pub(super) struct Waypoint {
     pub(super) number: u32,
     /// The chain's [`pushed_bytes`](super::topics::Chain::pushed_bytes), including this message.
     pub(super) pushed_bytes: u64,
@@ -98,16 +98,20 @@ impl Columns {
     }
 
     /// Marks the newest message.
-    pub(super) fn add_mark(&mut self, mark: Mark) {
-        self.marks
-            .insert((self.topic(mark.number), self.position(mark.number)), mark);
-        self.marked.push_back(mark.number);
+    pub(super) fn add_mark(&mut self, waypoint: Waypoint) {
+        self.waypoints.insert(
+            (self.topic(waypoint.number), self.position(waypoint.number)),
+            waypoint,
+        );
+        self.marked.push_back(waypoint.number);
     }
 
-    /// A topic's last mark at or below a position.
-    pub(super) fn mark(&self, topic: u32, upto: Position) -> Option<Mark> {
-        let mut marks = self.marks.range((topic, Position::START)..=(topic, upto));
-        marks.next_back().map(|(_, mark)| *mark)
+    /// A topic's last waypoint at or below a position.
+    pub(super) fn waypoint(&self, topic: u32, upto: Position) -> Option<Waypoint> {
+        let mut waypoints = self
+            .waypoints
+            .range((topic, Position::START)..=(topic, upto));
+        waypoints.next_back().map(|(_, waypoint)| *waypoint)
     }
 
     /// The message of the same topic behind this one.
@@ -148,7 +152,7 @@ impl Columns {
         }
         if self.marked.front() == Some(&number) {
             self.marked.pop_front();
-            self.marks
+            self.waypoints
                 .remove(&(self.topic(number), self.position(number)));
         }
         self.first = number.wrapping_add(1);
@@ -212,7 +216,7 @@ impl Columns {
 
     /// Bytes that the columns take.
     pub(super) fn memory(&self) -> usize {
-        self.blocks.len() * BLOCK * 24 + self.marks.len() * 64
+        self.blocks.len() * BLOCK * 24 + self.waypoints.len() * 64
     }
 
     /// Begins to count here, while there is nothing.

@@ -13,7 +13,7 @@ use magpie_failpoint::Size;
 use magpie_state::Position;
 
 use super::admission::{Amounts, MESSAGE_BYTES};
-use super::columns::{Columns, Mark, Placed};
+use super::columns::{Columns, Placed, Waypoint};
 use super::matcher::Matcher;
 use super::topics::{Age, Publisher, Topics};
 
@@ -25,8 +25,8 @@ use selected::Selected;
 /// The topics that one hold of the lock examines. A search that needs more scans the messages instead.
 const TOPICS_EXAMINED_MAX: Size<usize> =
     Size::new(if cfg!(test) { 4 } else { 4096 }, "queue page", 2);
-/// One in this many messages of a topic is marked, which bounds the walk to any position in its chain.
-const MARK_EVERY: u32 = if cfg!(test) { 3 } else { 64 };
+/// One in this many messages of a topic is a waypoint, which bounds the walk to any position in its chain.
+const WAYPOINT_EVERY: u32 = if cfg!(test) { 3 } else { 64 };
 /// Records of so many different entries at most are found at once: each entry is read.
 const ENTRIES_MAX: Size<usize> = Size::new(2048, "queue page", 2);
 /// Kept messages that are gone are swept out when there are more than this, and more than are there.
@@ -403,10 +403,10 @@ impl TopicIndex {
         chain.count += 1;
         chain.bytes += u64::from(bytes);
         chain.pushed_bytes += u64::from(bytes);
-        chain.unmarked = (chain.unmarked + 1) % MARK_EVERY;
+        chain.unmarked = (chain.unmarked + 1) % WAYPOINT_EVERY;
         if chain.unmarked == 0 {
             let pushed_bytes = chain.pushed_bytes;
-            columns.add_mark(Mark {
+            columns.add_mark(Waypoint {
                 number,
                 pushed_bytes,
             });

@@ -17,7 +17,7 @@ pub type Events = Vec<mpsc::Receiver<Event>>;
 
 /// A change of a user's marker in a chat, or the notice of one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mark {
+pub struct MarkerChange {
     /// The user name.
     pub user: Text,
     /// The chat.
@@ -92,7 +92,7 @@ pub enum Event {
         updated: oneshot::Sender<()>,
     },
     /// Tell the other devices of these users that their markers have changed.
-    Marked(Vec<Mark>),
+    MarkersChanged(Vec<MarkerChange>),
     /// Tell the connections that watch these chats.
     ChatActivity(Vec<ChatActivity>),
     /// This node may have missed activity in any chat.

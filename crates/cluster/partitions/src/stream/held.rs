@@ -24,9 +24,9 @@ struct Waiting {
 }
 
 impl Held {
-    /// Holds the messages of `client` until the batch `until` is committed. Returns false if they are already held; the existing hold is
+    /// Holds the messages of `client` until the batch `until` is committed. Returns false if they are already held; the existing wait is
     /// then extended.
-    pub(super) fn hold(&self, client: &ClientId, until: OutboxBatchId) -> bool {
+    pub(super) fn hold_back(&self, client: &ClientId, until: OutboxBatchId) -> bool {
         let mut by_client = self.by_client.lock();
         if let Some(waiting) = by_client.get_mut(client) {
             if waiting.until.seq < until.seq {
@@ -61,7 +61,7 @@ impl Held {
     }
 
     /// Returns the next held submission of `client`, now that the batch `sent` is committed. Call it until it returns `None`, which ends
-    /// the hold.
+    /// the wait.
     ///
     /// # Errors
     /// A later batch that the submissions still have to wait for.

@@ -20,7 +20,7 @@ const KEY_BYTES_MAX: usize = 2 << 10;
 /// The bytes of a long key that stay, so that a scan of its table finds it.
 const HEAD_BYTES: usize = 64;
 /// No other key has these bytes after its head: keys consist of a few integers and UTF-8 text, which never contains 0xFF.
-const MARK: [u8; 32] = [0xFF; 32];
+const SENTINEL: [u8; 32] = [0xFF; 32];
 
 pub(super) const fn is_long(key: &[u8]) -> bool {
     key.len() > KEY_BYTES_MAX
@@ -28,7 +28,7 @@ pub(super) const fn is_long(key: &[u8]) -> bool {
 
 /// The stored key for a [long](is_long) one.
 pub(super) fn shortened_key(key: &[u8]) -> Vec<u8> {
-    [&key[..HEAD_BYTES], &MARK, &Sha256::digest(key)].concat()
+    [&key[..HEAD_BYTES], &SENTINEL, &Sha256::digest(key)].concat()
 }
 
 /// The value that is stored under the [shortened key](shortened_key).
@@ -42,7 +42,7 @@ pub(super) fn value_with_key(key: &[u8], value: &[u8]) -> Vec<u8> {
 
 /// The row that a stored one stands for.
 pub(super) fn original((key, mut value): StoredRow) -> io::Result<StoredRow> {
-    if key.get(HEAD_BYTES..HEAD_BYTES + MARK.len()) != Some(&MARK) {
+    if key.get(HEAD_BYTES..HEAD_BYTES + SENTINEL.len()) != Some(&SENTINEL) {
         return Ok((key, value));
     }
     match value.try_get_u32_le().map(|bytes| bytes as usize) {

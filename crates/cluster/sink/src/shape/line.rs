@@ -9,7 +9,7 @@ use serde_json::Value as Json;
 use crate::BodyFormat;
 
 /// Precedes and follows each value. Neither a template nor JSON text can contain it.
-pub(super) const MARK: char = '\0';
+pub(super) const SENTINEL: char = '\0';
 /// Begins a value that the template has declared safe.
 const SAFE: char = '!';
 
@@ -17,12 +17,12 @@ const SAFE: char = '!';
 pub(super) const NOT_JSON: &str = "its result is not one JSON value";
 pub(super) const NOT_INFLUX: &str = "its result is not a measurement with fields";
 
-/// Writes a value as JSON, between marks.
+/// Writes a value as JSON, between sentinels.
 pub(super) fn mark(out: &mut Output<'_>, value: &Value) -> Result<(), Error> {
     let json = serde_json::to_string(value).map_err(|_| ErrorKind::BadSerialization)?;
     match value.is_safe() {
-        true => write!(out, "{MARK}{SAFE}{json}{MARK}")?,
-        false => write!(out, "{MARK}{json}{MARK}")?,
+        true => write!(out, "{SENTINEL}{SAFE}{json}{SENTINEL}")?,
+        false => write!(out, "{SENTINEL}{json}{SENTINEL}")?,
     }
     Ok(())
 }
@@ -36,7 +36,7 @@ pub(super) fn escape(format: BodyFormat, marked: &str) -> Result<String, &'stati
         is_escaped: false,
         place: Place::Name,
     };
-    for (number, part) in marked.trim().split(MARK).enumerate() {
+    for (number, part) in marked.trim().split(SENTINEL).enumerate() {
         if number % 2 == 0 {
             part.chars().for_each(|it| line.push(it));
             continue;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use magpie_codec::{ClusterMark, Message, MessageId, QoS, Text, TopicName};
+use magpie_codec::{IdScheme, Message, MessageId, QoS, Text, TopicName};
 use minijinja::ErrorKind;
 use serde_json::{Value as Json, json};
 
@@ -84,7 +84,7 @@ impl Shape {
 
 fn sample(topic: TopicName, payload: String, now_ms: u64) -> Event {
     Event {
-        id: MessageId::new(0, 1, ClusterMark::new(0)),
+        id: MessageId::new(0, 1, IdScheme::new(0)),
         published_ms: now_ms,
         qos: QoS::AtLeastOnce,
         retain: false,

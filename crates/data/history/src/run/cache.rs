@@ -5,7 +5,7 @@ use std::sync::Arc;
 use magpie_failpoint::Size;
 
 use super::{Index, OpenFile};
-use crate::budget::Budget;
+use crate::cache_limit::CacheLimit;
 
 const FILES_MAX: Size<u64> = Size::new(u64::MAX, "cache", 2);
 const INDEX_BYTES_MAX: Size<u64> = Size::new(u64::MAX, "cache", 500);
@@ -13,16 +13,16 @@ const INDEX_BYTES_MAX: Size<u64> = Size::new(u64::MAX, "cache", 500);
 /// The budgets that the stores of a node share. Cheap to clone.
 #[derive(Clone)]
 pub struct Cache {
-    pub(crate) files: Arc<Budget<OpenFile>>,
-    pub(crate) indexes: Arc<Budget<Index>>,
+    pub(crate) files: Arc<CacheLimit<OpenFile>>,
+    pub(crate) indexes: Arc<CacheLimit<Index>>,
 }
 
 impl Cache {
     /// A cache for this many open files, and bytes of indexes.
     pub fn new(files_max: u64, index_bytes_max: u64) -> Self {
         Self {
-            files: Budget::new(files_max.min(FILES_MAX.get())),
-            indexes: Budget::new(index_bytes_max.min(INDEX_BYTES_MAX.get())),
+            files: CacheLimit::new(files_max.min(FILES_MAX.get())),
+            indexes: CacheLimit::new(index_bytes_max.min(INDEX_BYTES_MAX.get())),
         }
     }
 

@@ -28,8 +28,8 @@ fn a_deleted_mark_is_written_again() {
     let dir = Replica::with_runs(1).dir;
     let store = open(&dir);
     store.set_erased(Erased::upto(5)).unwrap();
-    assert_eq!(store.save_deleted_marks().unwrap(), 0);
+    assert_eq!(store.save_deleted_watermarks().unwrap(), 0);
     remove_file(dir.path().join("erased-5")).unwrap();
-    assert_eq!(store.save_deleted_marks().unwrap(), 1);
+    assert_eq!(store.save_deleted_watermarks().unwrap(), 1);
     assert_eq!(open(&dir).erased(), Erased::upto(5));
 }

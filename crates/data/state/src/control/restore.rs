@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use magpie_codec::{ClusterMark, PartitionSplit};
+use magpie_codec::{IdScheme, PartitionSplit};
 use magpie_router::RouteTable;
 
 use super::{ControlState, Member, MemberState, ROUTE_LIMITS};
@@ -70,7 +70,7 @@ impl ControlState {
         if let Some(old) = cluster {
             replaced.insert(0, *old);
             replaced.truncate(REPLACED_MAX);
-            *old = ClusterId(old.0 & ClusterMark::MASK | random & !ClusterMark::MASK);
+            *old = ClusterId(old.0 & IdScheme::MASK | random & !IdScheme::MASK);
         }
         (*version, *raise) = (Version::NEWEST, None);
         // The node announces its name and addresses when it starts.

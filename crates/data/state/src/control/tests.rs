@@ -728,7 +728,7 @@ fn a_restored_cluster_has_one_member_a_new_id_and_the_old_mark() {
         .into_iter()
         .for_each(|row| new.load(row).unwrap());
 
-    let mark = |id: ClusterId| magpie_codec::ClusterMark::new(id.0);
+    let mark = |id: ClusterId| magpie_codec::IdScheme::new(id.0);
     assert_ne!(new.cluster(), Some(old_id));
     assert_eq!(new.cluster().map(mark), Some(mark(old_id)));
     assert_eq!(new.replaced(), [old_id]);

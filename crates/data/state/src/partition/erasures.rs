@@ -84,7 +84,7 @@ pub struct ErasureProgress {
 
 impl ErasureProgress {
     /// The positions above which the erasures are tallied as they arrive.
-    const fn marks(self) -> [Position; 3] {
+    const fn thresholds(self) -> [Position; 3] {
         [Position::START, self.forgotten, self.released]
     }
 }
@@ -98,7 +98,7 @@ pub struct PendingErasures {
     unannounced: Option<Position>,
     /// Derived from `by_position`, as are the sizes.
     index: Erasures,
-    /// One for each of the [marks](ErasureProgress::marks).
+    /// One for each of the [thresholds](ErasureProgress::thresholds).
     tallies: [ErasureTally; 3],
     copies_bytes: usize,
     /// By the digest of the user name.
@@ -117,10 +117,10 @@ impl PendingErasures {
 
     /// The sums over the pending erasures above a position. That visits them, unless the position is one of the [progress](Self::progress).
     pub fn tally(&self, above: Position) -> ErasureTally {
-        let marks = self.progress.marks();
-        match marks.iter().position(|it| *it == above) {
+        let thresholds = self.progress.thresholds();
+        match thresholds.iter().position(|it| *it == above) {
             _ if above <= self.progress.cleared => self.tallies[0],
-            Some(mark) => self.tallies[mark],
+            Some(threshold) => self.tallies[threshold],
             None => self.count(above),
         }
     }
@@ -133,7 +133,7 @@ impl PendingErasures {
 
     fn set_progress(&mut self, progress: ErasureProgress) {
         self.progress = progress;
-        self.tallies = progress.marks().map(|it| self.count(it));
+        self.tallies = progress.thresholds().map(|it| self.count(it));
     }
 
     /// The pending erasures above one position and up to another.
@@ -268,8 +268,8 @@ impl PendingErasures {
     }
 
     fn insert(&mut self, at: Position, pending: PendingErasure) {
-        for (tally, mark) in self.tallies.iter_mut().zip(self.progress.marks()) {
-            if at > mark {
+        for (tally, threshold) in self.tallies.iter_mut().zip(self.progress.thresholds()) {
+            if at > threshold {
                 tally.add(&pending);
             }
         }

@@ -1,7 +1,7 @@
 //! The extension block of a publish record, which holds every field since data format 9.
 //!
 //! The record has no free flag, so the block takes the place of the second byte of flags, which
-//! follows it. It begins with [`MARK`] and its length in one byte. Each field that is present then
+//! follows it. It begins with [`SENTINEL`] and its length in one byte. Each field that is present then
 //! has its tag and its value. A new field takes the next tag.
 
 use bytes::{Buf, BufMut, Bytes};
@@ -10,7 +10,7 @@ use crate::wire::{Decoded, Wire, read, read_u8};
 use crate::{DecodeError, Position, Version};
 
 /// No second byte of flags has this value in earlier formats, which omit an empty one.
-const MARK: u8 = 0;
+const SENTINEL: u8 = 0;
 const WHAT: &str = "publish extension";
 
 /// Declares each field once: its tag, its type and the feature that it needs.
@@ -80,7 +80,7 @@ impl Extensions {
         self.put_fields(&mut rest);
         let unused = u8::try_from(rest.len()).expect("at most the length of the array");
         let length = u8::MAX - unused;
-        out.put_slice(&[MARK, length]);
+        out.put_slice(&[SENTINEL, length]);
         out.put_slice(&fields[..usize::from(length)]);
     }
 
@@ -103,7 +103,9 @@ impl Extensions {
 /// The length of the block at the start of `bytes`: 0 if there is none, and `None` if it is cut off.
 pub(super) fn block_length(bytes: &[u8]) -> Option<usize> {
     match bytes {
-        [MARK, rest @ ..] => Some(2 + usize::from(*rest.first()?)).filter(|it| *it <= bytes.len()),
+        [SENTINEL, rest @ ..] => {
+            Some(2 + usize::from(*rest.first()?)).filter(|it| *it <= bytes.len())
+        }
         _ => Some(0),
     }
 }

@@ -53,7 +53,7 @@ impl Claim {
     ///
     /// # Errors
     /// [`Error::Closed`] if the claim has ended.
-    pub fn hold(&self) -> Result<MutexGuard<'_, ()>, Error> {
+    pub fn lock(&self) -> Result<MutexGuard<'_, ()>, Error> {
         let busy = self.ownership.busy.lock();
         self.check().map(|()| busy)
     }

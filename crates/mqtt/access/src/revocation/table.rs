@@ -13,7 +13,7 @@ use crate::shards::Shards;
 use crate::{Key, KeyHash};
 
 /// Begins the key of a row without a name. No user name contains this character.
-const DIGEST_MARK: char = '\0';
+const DIGEST_PREFIX: char = '\0';
 
 /// The SHA-256 of a user name.
 pub(super) type Digest = [u8; 32];
@@ -78,7 +78,7 @@ impl Revocations {
     /// The value of a row. An entry is stored either under its name or under its digest.
     pub(crate) fn row(&self, key: &str) -> Option<&Revocation> {
         let entry = self.get(&digest_of_key(key)?)?;
-        (entry.name.is_none() == key.starts_with(DIGEST_MARK)).then_some(&entry.revocation)
+        (entry.name.is_none() == key.starts_with(DIGEST_PREFIX)).then_some(&entry.revocation)
     }
 
     fn bucket(&self, digest: &Digest) -> &[Entry] {
@@ -100,7 +100,7 @@ impl Entry {
     pub(super) fn of_row(key: &str, revocation: Revocation) -> Option<Self> {
         Some(Self {
             digest: digest_of_key(key)?,
-            name: (!key.starts_with(DIGEST_MARK)).then(|| key.into()),
+            name: (!key.starts_with(DIGEST_PREFIX)).then(|| key.into()),
             revocation,
         })
     }
@@ -108,7 +108,7 @@ impl Entry {
     pub(super) fn key(&self) -> Key {
         Key::Revocation(match &self.name {
             Some(name) => name.to_string(),
-            None => format!("{DIGEST_MARK}{}", KeyHash(self.digest)),
+            None => format!("{DIGEST_PREFIX}{}", KeyHash(self.digest)),
         })
     }
 }
@@ -118,7 +118,7 @@ pub(super) fn digest_of(user: &str) -> Digest {
 }
 
 fn digest_of_key(key: &str) -> Option<Digest> {
-    match key.strip_prefix(DIGEST_MARK) {
+    match key.strip_prefix(DIGEST_PREFIX) {
         Some(digits) => digits.parse().ok().map(|KeyHash(digest)| digest),
         None => Some(digest_of(key)),
     }

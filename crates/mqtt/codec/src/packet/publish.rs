@@ -14,8 +14,8 @@ use crate::property::{
 use crate::reader::Reader;
 use crate::sink::{Measure, Sink};
 use crate::{
-    DeliveryMark, Limits, Message, MessageProperties, PacketId, ProtocolVersion, PublishHeader,
-    QoS, ReasonCode, Role, SENDER_PROPERTY, SenderProperty, Stamp, TopicName,
+    IdSuffix, Limits, Message, MessageProperties, PacketId, ProtocolVersion, PublishHeader, QoS,
+    ReasonCode, Role, SENDER_PROPERTY, SenderProperty, Stamp, TopicName,
 };
 
 /// A PUBLISH packet as it was received. `Debug` shows the payload's size only.
@@ -236,7 +236,7 @@ pub(crate) struct PublishParts<'a> {
     topic_alias: Option<NonZeroU16>,
     subscription_ids: &'a [u32],
     expiry_interval_s: Option<u32>,
-    stamp: Option<(Stamp, DeliveryMark)>,
+    stamp: Option<(Stamp, IdSuffix)>,
     sender: Option<&'a str>,
     sender_property: SenderProperty,
     properties: Option<&'a MessageProperties>,
@@ -265,7 +265,7 @@ impl<'a> PublishParts<'a> {
             expiry_interval_s: header
                 .expiry_interval_s
                 .or_else(|| properties.and_then(|properties| properties.expiry_interval_s)),
-            stamp: message.stamp.zip(header.mark),
+            stamp: message.stamp.zip(header.id_suffix),
             sender: match header.sender {
                 SenderProperty::Verified => message.sender.as_deref(),
                 SenderProperty::AsPublished | SenderProperty::Removed => None,
@@ -308,8 +308,8 @@ impl<'a> PublishParts<'a> {
         for id in self.subscription_ids {
             sink.subscription_id(*id);
         }
-        if let Some((stamp, mark)) = self.stamp {
-            stamp.put(mark, sink);
+        if let Some((stamp, id_suffix)) = self.stamp {
+            stamp.put(id_suffix, sink);
         }
         if let Some(sender) = self.sender {
             sink.user_property(SENDER_PROPERTY, sender);

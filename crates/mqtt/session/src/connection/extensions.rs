@@ -1,14 +1,14 @@
 //! The broker's extensions of MQTT, which the driver offers to a connection and the client may request.
 
-use magpie_codec::{ClusterMark, Publish, TopicName};
+use magpie_codec::{IdScheme, Publish, TopicName};
 
 use super::{Connection, State};
 
 impl Connection {
-    /// Enables message ids, which carry the cluster's `mark`, for a client that requests them. Call it before answering `Attach`.
-    pub fn offer_ids(&mut self, mark: ClusterMark) {
+    /// Enables message ids, which carry the cluster's `id_scheme`, for a client that requests them. Call it before answering `Attach`.
+    pub fn offer_ids(&mut self, id_scheme: IdScheme) {
         if let State::Connecting(connecting) = &mut self.state {
-            connecting.offer_ids(mark);
+            connecting.offer_ids(id_scheme);
         }
     }
 

@@ -93,7 +93,10 @@ impl Established {
             subscription_ids,
             // Clocks differ between nodes, so the remaining interval is capped at the original one.
             expiry_interval_s: expires_at.map(|at| seconds_left(at, now).min(interval(&message))),
-            mark: self.terms.mark.map(|it| it.for_delivery(message.stamp)),
+            id_suffix: self
+                .terms
+                .id_scheme
+                .map(|it| it.for_delivery(message.stamp)),
             sender: self.terms.sender,
             // [MQTT-4.3.1-1], [MQTT-4.3.2-2], [MQTT-4.3.3-2], [MQTT-4.3.1-1 v3.1.1]: DUP is 0 on the first attempt.
             ..PublishHeader::default()
@@ -162,7 +165,10 @@ impl Established {
             expiry_interval_s: published
                 .expires_at
                 .map(|at| seconds_left(at, now).min(interval(&message)).max(1)),
-            mark: self.terms.mark.map(|it| it.for_delivery(message.stamp)),
+            id_suffix: self
+                .terms
+                .id_scheme
+                .map(|it| it.for_delivery(message.stamp)),
             sender: self.terms.sender,
         };
         if self.make_fit(&mut header, &message) {
@@ -191,7 +197,8 @@ impl Established {
 
     /// Whether the PUBLISH fits, after removing the message id and then the sender if necessary. That is better than not delivering.
     fn make_fit(&self, header: &mut PublishHeader, message: &Message) -> bool {
-        if self.fits(header, message) || header.mark.take().is_some() && self.fits(header, message)
+        if self.fits(header, message)
+            || header.id_suffix.take().is_some() && self.fits(header, message)
         {
             return true;
         }

@@ -73,10 +73,10 @@ impl Refused {
     }
 
     fn into_properties(self) -> Option<AckProperties> {
-        let mark = (Text::from_static(FINAL_PROPERTY), Text::from_static("true"));
+        let property = (Text::from_static(FINAL_PROPERTY), Text::from_static("true"));
         Some(AckProperties {
             reason_string: Some(self.detail?),
-            user_properties: Vec::from_iter(self.is_final.then_some(mark)),
+            user_properties: Vec::from_iter(self.is_final.then_some(property)),
         })
     }
 }

@@ -4,15 +4,14 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use magpie_codec::{
-    AckProperties, ClusterMark, Connect, ConnectProperties, ID_PROPERTY, Message,
-    MessageProperties, Packet, ProtocolVersion, Publish, QoS, ReasonCode, Stamp, TIME_PROPERTY,
-    Text,
+    AckProperties, Connect, ConnectProperties, ID_PROPERTY, IdScheme, Message, MessageProperties,
+    Packet, ProtocolVersion, Publish, QoS, ReasonCode, Stamp, TIME_PROPERTY, Text,
 };
 
 use super::{Driver, connect, delivery, publish_of, sent, ticket_of};
 use crate::{Answer, Delivery, Limits, Output};
 
-const MARK: ClusterMark = ClusterMark::new(7 << 108);
+const SCHEME: IdScheme = IdScheme::new(7 << 108);
 const PLACE: Answer = Answer::PublishedAt {
     partition: 3,
     position: 9 << 16,
@@ -37,7 +36,7 @@ fn connected(connect: Connect) -> (Driver, Packet) {
     let mut driver = Driver::new(Limits::default());
     let ticket = ticket_of(&driver.packet(Packet::Connect(Box::new(connect))));
     let ticket = ticket_of(&driver.answer(ticket, Answer::Authenticated(Ok(None))));
-    driver.connection.offer_ids(MARK);
+    driver.connection.offer_ids(SCHEME);
     let attached = Answer::Attached {
         epoch: 7,
         session: None,
@@ -59,7 +58,7 @@ fn is_told(connack: &Packet) -> bool {
 
 fn id() -> Text {
     let stamp = Stamp::new(3, 9 << 16, 5).unwrap();
-    Text::try_from(stamp.id(MARK).to_string()).unwrap()
+    Text::try_from(stamp.id(SCHEME).to_string()).unwrap()
 }
 
 /// [MQTT-3.1.2-29]
@@ -111,7 +110,7 @@ fn deliveries_bear_the_mark_where_it_fits() {
         ..(*delivery(QoS::AtLeastOnce, 1).message).clone()
     };
     let message = Arc::new(message);
-    let mark_of = |packet_bytes_max| {
+    let suffix_of = |packet_bytes_max| {
         let (mut driver, _) = connected(wanting(ConnectProperties {
             maximum_packet_size: packet_bytes_max,
             ..ConnectProperties::default()
@@ -122,13 +121,13 @@ fn deliveries_bear_the_mark_where_it_fits() {
         };
         driver.connection.handle_delivery(delivery, driver.now());
         match &driver.drain()[..] {
-            [Output::Deliver { header, .. }] => header.mark,
+            [Output::Deliver { header, .. }] => header.id_suffix,
             other => panic!("{other:?}"),
         }
     };
-    assert_eq!(mark_of(None), Some(MARK.for_delivery(message.stamp)));
+    assert_eq!(suffix_of(None), Some(SCHEME.for_delivery(message.stamp)));
     // Better without its id than not at all.
-    assert_eq!(mark_of(NonZeroU32::new(40)), None);
+    assert_eq!(suffix_of(NonZeroU32::new(40)), None);
 }
 
 #[test]

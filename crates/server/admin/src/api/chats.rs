@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use magpie_access::Scope::Backend;
 pub use magpie_broker::chats::Chat;
-use magpie_broker::chats::{ChatQuery, MarkRequest, TimelineQuery, Unread, parse_filter};
+use magpie_broker::chats::{ChatQuery, MarkerRequest, TimelineQuery, Unread, parse_filter};
 use magpie_broker::history::Code;
 use magpie_codec::{Text, TopicName};
 use magpie_state::ClientId;
@@ -193,7 +193,7 @@ async fn mark(
     })?;
     let (backend, request) = (
         ClientId(Text::default()),
-        MarkRequest {
+        MarkerRequest {
             read,
             muted_until_ms,
             clear,

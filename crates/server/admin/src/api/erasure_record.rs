@@ -92,7 +92,7 @@ pub enum ErasureKind {
 
 impl ErasureEntry {
     fn new(cluster: &Cluster, partition: PartitionId, recorded: &RecordedErasure) -> Option<Self> {
-        let id = |at: Position| MessageId::new(partition.0, at.0, cluster.mark()).to_string();
+        let id = |at: Position| MessageId::new(partition.0, at.0, cluster.id_scheme()).to_string();
         let (kind, name, message, until_ms) = match &recorded.erasure {
             Erasure::Message(topic, at) => (
                 ErasureKind::Message,

@@ -555,8 +555,9 @@ impl Membership {
             texts,
         } = membership;
         let since = start.since.iter();
-        let since = since
-            .map(|(partition, position)| MessageId::new(partition.0, position.0, cluster.mark()));
+        let since = since.map(|(partition, position)| {
+            MessageId::new(partition.0, position.0, cluster.id_scheme())
+        });
         Self {
             user: user.to_string(),
             filter: filter.to_string(),

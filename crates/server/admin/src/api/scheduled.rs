@@ -107,7 +107,7 @@ async fn list(
             topic: it.message.topic.to_string(),
             due_ms: *due_ms,
             message: PageMessage::new(
-                MessageId::new(partition.0, position.0, cluster.mark()).to_string(),
+                MessageId::new(partition.0, position.0, cluster.id_scheme()).to_string(),
                 it,
             ),
         });

@@ -239,7 +239,8 @@ impl SessionDetails {
         }
         let id = |partition: PartitionId, position: Position| {
             let is_logged = partition.0 < cluster.partitions() && position.index() > 0;
-            is_logged.then(|| MessageId::new(partition.0, position.0, cluster.mark()).to_string())
+            is_logged
+                .then(|| MessageId::new(partition.0, position.0, cluster.id_scheme()).to_string())
         };
         let cursors = session.cursors.iter().map(|cursor| Cursor {
             partition: cursor.partition.0,

@@ -1,6 +1,6 @@
 //! The messenger's part of one connection, and the authorization of its requests to `$chats/`.
 
-pub(crate) mod marks;
+pub(crate) mod marker_requests;
 pub(crate) mod memberships;
 pub(crate) mod watches;
 

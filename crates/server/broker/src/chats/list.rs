@@ -32,7 +32,7 @@ use self::permit::{subject_of, undenied_windows};
 use self::sync::{Cursor, Digests, SyncPoint};
 pub use self::timeline::{Timeline, TimelineQuery};
 pub use self::unread::Unread;
-use super::{Chats, Marked};
+use super::{Chats, MarkerState};
 use crate::chats::auth::without_cleared;
 use crate::delivery::history::request::{COUNT_DEFAULT, COUNT_MAX};
 use crate::delivery::history::{Failure, LIMIT_MAX, PageMessage, count_request, unavailable};
@@ -102,7 +102,7 @@ pub struct ChatList {
 pub struct Chat {
     /// The topic, the marker and the mute.
     #[serde(flatten)]
-    pub marked: Marked,
+    pub marked: MarkerState,
     /// The id at which the membership began.
     #[serde(default)]
     pub joined: String,

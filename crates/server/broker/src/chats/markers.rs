@@ -1,6 +1,6 @@
 //! Sets a user's marker in a chat, and reads those of the other members.
 
-use magpie_cluster::{Error, Hurry, Mark, WantedTexts};
+use magpie_cluster::{Error, Hurry, MarkerChange, WantedTexts};
 use magpie_codec::{Text, TopicFilter, TopicName};
 use magpie_state::{ClientId, PartitionId, Position, TextChange, TopicMembership};
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ const READERS_MAX: u32 = 1000;
 
 /// A user's marker in a chat.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Marked {
+pub struct MarkerState {
     /// The chat.
     pub topic: String,
     /// The id up to which the user has read.
@@ -34,7 +34,7 @@ pub struct Marked {
 
 /// A change of a marker, as the caller gave it.
 #[derive(Debug, Clone, Default)]
-pub struct MarkRequest {
+pub struct MarkerRequest {
     /// The id up to which the user has read.
     pub read: Option<String>,
     /// The end of the mute; 0 ends it.
@@ -45,7 +45,7 @@ pub struct MarkRequest {
     pub private: TextChange,
 }
 
-impl MarkRequest {
+impl MarkerRequest {
     pub(crate) const fn only_reads(&self) -> bool {
         !self.is_ordered() && self.clear.is_none()
     }
@@ -79,9 +79,9 @@ impl Chats {
         user: Text,
         chat: TopicName,
         by: ClientId,
-        request: MarkRequest,
+        request: MarkerRequest,
         hurry: Option<Hurry>,
-    ) -> Result<Marked, Failure> {
+    ) -> Result<MarkerState, Failure> {
         self.require_chats()?;
         let partition = self.cluster.partition_of(&chat);
         let has_private = request.private != TextChange::Keep;
@@ -96,7 +96,7 @@ impl Chats {
             marked = setting.await.map_err(private_failure)?;
         }
         if read.is_some() || muted_until_ms.is_some() {
-            let mark = Mark {
+            let mark = MarkerChange {
                 user: user.clone(),
                 chat: chat.clone(),
                 by,
@@ -114,7 +114,7 @@ impl Chats {
             marked = clearing.await.map_err(unavailable)?;
         }
         let (membership, index) = marked.ok_or_else(no_member)?;
-        Ok(Marked {
+        Ok(MarkerState {
             index,
             ..self.marked(&membership, partition)
         })
@@ -179,10 +179,10 @@ impl Chats {
         // A join counts as read for the member's own list, but not as a receipt.
         let showing = members
             .iter()
-            .filter(|it| it.options.receipts && it.receipt() > Position::START);
+            .filter(|it| it.options.receipts && it.read_receipt() > Position::START);
         let readers = showing.map(|it| MemberMarker {
             user: it.user.to_string(),
-            read: self.history.id(partition, it.receipt()),
+            read: self.history.id(partition, it.read_receipt()),
         });
         let last = members.get(READERS_MAX as usize - 1);
         Ok(Readers {
@@ -191,8 +191,12 @@ impl Chats {
         })
     }
 
-    pub(super) fn marked(&self, membership: &TopicMembership, partition: PartitionId) -> Marked {
-        Marked {
+    pub(super) fn marked(
+        &self,
+        membership: &TopicMembership,
+        partition: PartitionId,
+    ) -> MarkerState {
+        MarkerState {
             topic: membership.filter.to_string(),
             read: self.history.id(partition, membership.read()),
             // Typed clients read a signed number.

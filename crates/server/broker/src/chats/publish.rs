@@ -326,7 +326,7 @@ impl Verified {
                 let new = MessageId::new(
                     cluster.partition_of(&message.topic).0,
                     original,
-                    cluster.mark(),
+                    cluster.id_scheme(),
                 );
                 *id = Text::try_from(new.to_string()).expect("letters and digits are a text");
             }

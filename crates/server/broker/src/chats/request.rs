@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use magpie_cluster::{Cluster, HistoryWindow, Mark};
+use magpie_cluster::{Cluster, HistoryWindow, MarkerChange};
 use magpie_codec::{Message, MessageId, Text, TopicFilter, TopicName};
 use magpie_state::{TextChange, TopicMembership};
 use serde_json::{Map, Value, json};
@@ -11,7 +11,7 @@ use super::list::{KnownPage, Permit};
 use super::markers::Readers;
 use super::watches::{Members, Notices};
 use super::{
-    ChatList, ChatQuery, Chats, MarkRequest, Marked, Timeline, TimelineQuery, parse_filter,
+    ChatList, ChatQuery, Chats, MarkerRequest, MarkerState, Timeline, TimelineQuery, parse_filter,
 };
 use crate::delivery::history::request::{
     Envelope, common_fields, json, json_bytes, refuse_unknown, require_fit, take, topic_name,
@@ -30,7 +30,7 @@ pub(crate) enum ChatRequest {
     /// It waits for its turn, like a request to `$history/`.
     Read(ChatRead),
     /// It is committed at once.
-    Mark(TopicName, MarkRequest),
+    Mark(TopicName, MarkerRequest),
 }
 
 /// A request to `$chats/` that commits nothing.
@@ -149,7 +149,7 @@ impl ChatRequest {
             )
         } else {
             let unmutes = fields.get("muted_until_ms").is_some_and(Value::is_null);
-            let mark = MarkRequest {
+            let mark = MarkerRequest {
                 read: take(fields, "read", "a message id")?,
                 muted_until_ms: take(fields, "muted_until_ms", "a time in Unix milliseconds")?
                     .or_else(|| unmutes.then_some(0)),
@@ -295,7 +295,7 @@ impl ChatRead {
 }
 
 impl Envelope {
-    pub(crate) fn marked(&self, marked: &Marked) -> Vec<u8> {
+    pub(crate) fn marked(&self, marked: &MarkerState) -> Vec<u8> {
         json(&self.around(marked))
     }
 
@@ -386,11 +386,14 @@ fn fitting<T: serde::Serialize>(
 }
 
 /// The notices of a changed marker.
-pub(crate) fn notices_of(cluster: &Cluster, mark: &Mark) -> impl Iterator<Item = Arc<Message>> {
+pub(crate) fn notices_of(
+    cluster: &Cluster,
+    mark: &MarkerChange,
+) -> impl Iterator<Item = Arc<Message>> {
     let (chat, partition) = (mark.chat.as_str(), cluster.partition_of(&mark.chat));
     let read = mark
         .read
-        .map(|it| MessageId::new(partition.0, it.0, cluster.mark()).to_string());
+        .map(|it| MessageId::new(partition.0, it.0, cluster.id_scheme()).to_string());
     let read = read.map(|id| json!({"event": "read", "topic": chat, "read": id}));
     let muted = mark
         .muted_until_ms

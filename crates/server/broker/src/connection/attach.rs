@@ -214,7 +214,7 @@ impl Driver {
             publisher.strict_order = Some(Arc::default());
         }
         self.append = Some(self.handle.mailbox.begin_append());
-        self.session.offer_ids(self.node.cluster.mark());
+        self.session.offer_ids(self.node.cluster.id_scheme());
         self.session.offer_senders();
         let stored = outcome.attached.session.as_ref();
         if stored.is_some_and(|it| it.has_loss)

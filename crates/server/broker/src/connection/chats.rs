@@ -7,8 +7,8 @@ use magpie_codec::ReasonCode;
 use magpie_session::Answer;
 
 use super::Driver;
-use crate::chats::Marked;
-use crate::chats::connection::marks::OpenMark;
+use crate::chats::MarkerState;
+use crate::chats::connection::marker_requests::OpenMarkerRequest;
 use crate::chats::connection::memberships::Memberships;
 use crate::delivery::history::{Code, Failure};
 
@@ -58,7 +58,10 @@ impl Driver {
     /// A mark whose outcome is unknown is not acknowledged, so that its client retries.
     pub(super) fn answer_mark(
         &mut self,
-        (OpenMark { ticket, reply, .. }, result): (OpenMark, Result<Marked, Failure>),
+        (OpenMarkerRequest { ticket, reply, .. }, result): (
+            OpenMarkerRequest,
+            Result<MarkerState, Failure>,
+        ),
     ) {
         let answer = match &result {
             Err(Failure {

@@ -16,8 +16,8 @@ use magpie_session::{Answer, Barrier, chat_topic, history_topic, timeline_topic}
 
 use super::Driver;
 use super::requester::Requester;
-use crate::chats::MarkRequest;
-use crate::chats::connection::marks::Marks;
+use crate::chats::MarkerRequest;
+use crate::chats::connection::marker_requests::MarkerRequests;
 use crate::chats::connection::watches::Watches;
 use crate::chats::request::{Answered, ChatRead, ChatRequest, Live};
 use crate::delivery::history::request::{Reply, Request};
@@ -31,14 +31,14 @@ pub(super) struct HistoryRequests {
     queue: VecDeque<Arc<Queued>>,
     /// The read of the first request.
     running: Option<Running>,
-    pub(super) marks: Marks,
+    pub(super) marks: MarkerRequests,
     watches: Watches,
 }
 
 /// A request within the connection's limits.
 enum Admitted {
     Read(Read),
-    Mark(TopicName, MarkRequest),
+    Mark(TopicName, MarkerRequest),
 }
 
 /// A request that waits for its turn.
@@ -121,7 +121,7 @@ impl Driver {
                 rate,
                 queue: VecDeque::new(),
                 running: None,
-                marks: Marks::new(rate),
+                marks: MarkerRequests::new(rate),
                 watches: Watches::default(),
             })
         });

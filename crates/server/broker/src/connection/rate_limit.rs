@@ -48,7 +48,7 @@ impl RateLimit {
     ) -> bool {
         match &self.limiter {
             Some(limiter) if node.current.counts_packets() => node
-                .spent_budgets
+                .spent_limiters
                 .admit_connect(subject, limiter, will, now),
             _ => true,
         }
@@ -57,14 +57,14 @@ impl RateLimit {
     /// Continues where a closed connection of the same user stopped.
     pub(super) fn resume(&mut self, node: &Shared, subject: &Subject, now: Instant) {
         if let Some(limiter) = &mut self.limiter {
-            node.spent_budgets.resume(subject, limiter, now);
+            node.spent_limiters.resume(subject, limiter, now);
         }
     }
 
     /// Leaves the limiter to the user's next connection.
     pub(super) fn leave(&mut self, node: &Shared, subject: &Subject) {
         if let Some(limiter) = self.limiter.take() {
-            node.spent_budgets.keep(subject, *limiter, Instant::now());
+            node.spent_limiters.keep(subject, *limiter, Instant::now());
         }
     }
 

@@ -68,7 +68,7 @@ impl Receipts {
         };
         // The publisher of a scheduled message knows only the id that it had while it waited.
         let position = message.scheduled().unwrap_or(position.0);
-        let id = MessageId::new(partition.0, position, cluster.mark()).to_string();
+        let id = MessageId::new(partition.0, position, cluster.id_scheme()).to_string();
         let identity = handle.identity();
         let payload = json!({
             "id": id,

@@ -19,7 +19,7 @@ use crate::delivery::share_groups::ShareGroups;
 use crate::handle::Handle;
 use crate::limits::dropped_publishes::DroppedPublishes;
 use crate::limits::over_limit::Resends;
-use crate::limits::spent_budgets::SpentBudgets;
+use crate::limits::spent_limiters::SpentLimiters;
 use crate::memory::Memory;
 use crate::metrics::Metrics;
 use crate::operator::shedding::Shedding;
@@ -50,7 +50,7 @@ pub(crate) struct Shared {
     pub(crate) coarse_timers: Arc<CoarseTimers>,
     pub(crate) dropped_publishes: DroppedPublishes,
     pub(crate) resends: Resends,
-    pub(crate) spent_budgets: SpentBudgets,
+    pub(crate) spent_limiters: SpentLimiters,
     pub(crate) has_ignored_retain: AtomicBool,
     /// Set from the start of a drain until the node listens again. Connections that were accepted earlier must not attach.
     pub(crate) refuses_clients: AtomicBool,

@@ -145,7 +145,7 @@ impl Reader {
     }
 
     pub(crate) fn id(&self, partition: PartitionId, position: Position) -> String {
-        MessageId::new(partition.0, position.0, self.cluster.mark()).to_string()
+        MessageId::new(partition.0, position.0, self.cluster.id_scheme()).to_string()
     }
 }
 

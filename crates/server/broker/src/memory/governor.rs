@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::census::{self, CONNECTION_BYTES, Holder, Summary};
 use super::lasting::Lasting;
-use super::{Action, Budget, Level, Memory};
+use super::{Action, Level, Memory, Meter};
 use crate::handle::Handle;
 use crate::limits::slots::Slots;
 use crate::mailbox::Wakes;
@@ -38,15 +38,15 @@ pub(crate) async fn run(
     slots: Arc<Slots>,
     note_lasting: impl Fn(u64),
 ) {
-    let Some(budget) = &memory.0 else {
+    let Some(meter) = &memory.0 else {
         return;
     };
-    let mut levels = budget.level.subscribe();
+    let mut levels = meter.level.subscribe();
     let mut progress = Progress::new();
     let mut lasting = Lasting::default();
     let (mut log_at, mut ask_at) = (Instant::now(), Instant::now());
     loop {
-        let (began, pressure) = (Instant::now(), budget.pressure());
+        let (began, pressure) = (Instant::now(), meter.pressure());
         if pressure.limits_sockets && began >= ask_at {
             // Only a connection's task can look into its socket.
             registry.visit(|handle, wakes| handle.mailbox.wake_among(wakes));
@@ -54,17 +54,17 @@ pub(crate) async fn run(
         }
         let mut census = Census::take(&registry, &mut progress, pressure.is_short(), began);
         census.summary.connection_bytes += slots.connections() as u64 * CONNECTION_BYTES;
-        *budget.summary.lock() = std::mem::take(&mut census.summary);
-        let used_bytes = budget.sample().used_bytes;
+        *meter.summary.lock() = std::mem::take(&mut census.summary);
+        let used_bytes = meter.sample().used_bytes;
         if let Some(usage) = memory.usage() {
             note_lasting(lasting.bytes(&usage, began));
         }
-        memory.note(Action::Close, census.close(budget, used_bytes));
-        if began >= log_at && budget.actions.log() {
+        memory.note(Action::Close, census.close(meter, used_bytes));
+        if began >= log_at && meter.actions.log() {
             log_at = began + LOG_EVERY;
         }
         // The factors bound the CPU time that a node with very many clients spends here.
-        let (every_ms, factor) = match budget.pressure().level {
+        let (every_ms, factor) = match meter.pressure().level {
             Level::Ample => (5000, 500),
             Level::Tight => (200, 50),
             Level::Low => (100, 20),
@@ -138,11 +138,11 @@ impl Census {
     }
 
     /// Closes connections if memory is full, and returns their number.
-    fn close(self, budget: &Budget, used_bytes: u64) -> u64 {
-        if used_bytes < Level::Full.begins_at(budget.limit_bytes) {
+    fn close(self, meter: &Meter, used_bytes: u64) -> u64 {
+        if used_bytes < Level::Full.begins_at(meter.limit_bytes) {
             return 0;
         }
-        let percent = budget.limit_bytes / 100;
+        let percent = meter.limit_bytes / 100;
         let excess = (used_bytes - TARGET_PERCENT * percent).saturating_sub(self.closing_bytes);
         // If the state alone fills the memory, connections still get enough to deliver its queues.
         let held: u64 = self.holders.iter().map(|it| it.bytes).sum();

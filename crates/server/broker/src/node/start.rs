@@ -24,7 +24,7 @@ use crate::delivery::{inbox_reads, tail};
 use crate::limits::closing_turns::ClosingTurns;
 use crate::limits::dropped_publishes::DroppedPublishes;
 use crate::limits::over_limit::Resends;
-use crate::limits::spent_budgets::SpentBudgets;
+use crate::limits::spent_limiters::SpentLimiters;
 use crate::limits::startups::Startups;
 use crate::listener::{Acceptor, ticket_sharing};
 use crate::memory::{Memory, governor};
@@ -91,7 +91,7 @@ pub(super) fn build_shared(
         coarse_timers: Arc::new(CoarseTimers::new(std::time::Instant::now())),
         dropped_publishes: DroppedPublishes::register(),
         resends: Resends::register(),
-        spent_budgets: SpentBudgets::default(),
+        spent_limiters: SpentLimiters::default(),
         has_ignored_retain: AtomicBool::new(false),
         refuses_clients: AtomicBool::new(false),
         shedding: Shedding::new(cluster.clone(), Arc::clone(&clients.registry)),

@@ -207,7 +207,11 @@ pub(crate) async fn publish(
                 Answer::PublishedAt {
                     partition,
                     position,
-                } => Ok(Some(MessageId::new(partition, position, cluster.mark()))),
+                } => Ok(Some(MessageId::new(
+                    partition,
+                    position,
+                    cluster.id_scheme(),
+                ))),
                 Answer::Published(Ok(_)) => Ok(None),
                 _ => Err(why_not),
             };
@@ -275,7 +279,7 @@ async fn prepare(
         Checked::Repeated(partition, position) => Ok(Prepared::Done(Some(MessageId::new(
             partition.0,
             position.0,
-            cluster.mark(),
+            cluster.id_scheme(),
         )))),
         Checked::Refused(refusal) => Err(refusal.into()),
         _ => Err(NotPublished::Unknown),

@@ -117,11 +117,14 @@ async fn begin(
         // The watches start in parallel with the attach, so that CONNACK waits for the slower of the two and not for their sum.
         watches.add(cluster.sessions.filters_known(&client));
     }
-    // The mark must be set before the client's next attach continues, or that one could publish the will of an abandoned CONNECT.
+    // The flag must be set before the client's next attach continues, or that one could publish the will of an abandoned CONNECT.
     let starting = Arc::clone(handle);
-    let mark = Box::new(move || starting.set_committed());
+    let on_commit = Box::new(move || starting.set_committed());
     let details = connection_events::details(cluster, handle);
-    let mut attached = cluster.sessions.attach_then(attach, details, mark).await?;
+    let mut attached = cluster
+        .sessions
+        .attach_then(attach, details, on_commit)
+        .await?;
     if let Some(session) = attached.discarded.take() {
         task::spawn(discards::report(
             Arc::clone(sessions),

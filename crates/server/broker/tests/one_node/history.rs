@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use bytesize::ByteSize;
 use magpie_codec::{
-    ClusterMark, MessageId, MessageProperties, Packet, ProtocolVersion, Publish, QoS, ReasonCode,
+    IdScheme, MessageId, MessageProperties, Packet, ProtocolVersion, Publish, QoS, ReasonCode,
     SubscriptionOptions, Text, TopicName, Will,
 };
 use magpie_state::HistoryChange;
@@ -318,9 +318,9 @@ async fn errors_are_answers() {
         .cluster
         .partition_of(&TopicName::from_static("chat/a"))
         .0;
-    let mark = node.cluster.mark();
+    let mark = node.cluster.id_scheme();
     let elsewhere = MessageId::new((partition + 1) % 3, 1, mark).to_string();
-    let marks = [0, u128::MAX].map(ClusterMark::new);
+    let marks = [0, u128::MAX].map(IdScheme::new);
     let foreign = MessageId::new(
         partition,
         1,

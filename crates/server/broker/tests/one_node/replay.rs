@@ -98,7 +98,7 @@ async fn stamp(node: &TestNode, topic: &'static str, at: usize) -> (MessageId, u
         .unwrap();
     let found = &pages[0].messages[at];
     (
-        MessageId::new(partition.0, found.position.0, node.cluster.mark()),
+        MessageId::new(partition.0, found.position.0, node.cluster.id_scheme()),
         found.published_ms,
     )
 }
@@ -210,7 +210,7 @@ async fn a_client_learns_that_its_start_is_older_than_history() {
     keep(&node, "chat/#").await;
     write(&mut writer, &["chat/a"], 1..3).await;
     let partition = node.cluster.partition_of(&TopicName::from_static("chat/a"));
-    let old = MessageId::new(partition.0, 1 << 16, node.cluster.mark()).to_string();
+    let old = MessageId::new(partition.0, 1 << 16, node.cluster.id_scheme()).to_string();
     for (from, filter) in [
         (&*old, "chat/a"),
         (&old, "chat/#"),

@@ -3,7 +3,7 @@
 //! A dump has no header, and a source's own ids can have the form of message ids. So a line counts
 //! only if it also has the fields that every dump writes, and if all its ids belong to one cluster.
 
-use magpie_codec::{ClusterMark, MessageId};
+use magpie_codec::{IdScheme, MessageId};
 use magpie_state::PARTITIONS_MAX;
 
 use super::fields::{Fields, Value};
@@ -29,7 +29,7 @@ fn has_all(fields: &Fields<'_>, names: &[&str]) -> bool {
     names.iter().all(|name| fields.peek(name).is_some())
 }
 
-fn cluster_of(id: Value<'_>) -> Option<ClusterMark> {
-    let (partition, _, mark) = id.word().ok()?.parse::<MessageId>().ok()?.parts();
-    (partition < PARTITIONS_MAX).then_some(mark)
+fn cluster_of(id: Value<'_>) -> Option<IdScheme> {
+    let (partition, _, scheme) = id.word().ok()?.parse::<MessageId>().ok()?.parts();
+    (partition < PARTITIONS_MAX).then_some(scheme)
 }

@@ -97,7 +97,7 @@ fn bookmarks_fall_between_the_right_messages() {
         let messages = [9, 10, 100].map(|id| message(&format!(r#""id":{id},"time_ms":{id}"#)));
         let imported = import(&[&messages[..], &[membership(fields)]].concat()).unwrap();
         let it = &imported.memberships("ann")[0];
-        let found = [it.joined(), it.read(), it.receipt(), it.marker.cleared];
+        let found = [it.joined(), it.read(), it.read_receipt(), it.marker.cleared];
         assert_eq!(
             found.map(|it| imported.count_upto(it)),
             expected,

@@ -255,7 +255,7 @@ async fn run_broker(
                             let _ = updated.send(());
                         }
                     }
-                    Event::Marked(_)
+                    Event::MarkersChanged(_)
                     | Event::ChatActivity(_)
                     | Event::ChatActivityLost
                     | Event::Presence { .. }

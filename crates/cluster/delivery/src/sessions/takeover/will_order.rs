@@ -45,7 +45,7 @@ impl Takeover {
             };
             let sent = tokio::time::timeout(self.connack_wait(will.target), self.sent(batch)).await;
             if sent.is_err() {
-                self.hold(client.clone(), batch);
+                self.hold_back(client.clone(), batch);
             }
         });
         futures::future::join_all(finishing).await;
@@ -65,12 +65,12 @@ impl Takeover {
     }
 
     /// Holds back the client's messages to `batch.target` until that outbox batch is committed there.
-    fn hold(&self, client: ClientId, mut batch: OutboxBatchId) {
+    fn hold_back(&self, client: ClientId, mut batch: OutboxBatchId) {
         let Some(stream) = self.streams().get(usize::from(batch.target.0)) else {
             return;
         };
         magpie_metrics::WILLS_LATE_TOTAL.increment(1);
-        if !stream.hold(&client, batch) {
+        if !stream.hold_back(&client, batch) {
             return;
         }
         let stream = stream.clone();

@@ -141,7 +141,7 @@ impl TopicIndex {
         places.filter_map(|number| columns.message(number))
     }
 
-    /// An upper bound on the bytes of a topic's messages above `after`. It is off by the messages between two marks, and by those that
+    /// An upper bound on the bytes of a topic's messages above `after`. It is off by the messages between two waypoints, and by those that
     /// are gone.
     pub(super) fn bytes_above(&self, topic: u32, age: Age, after: Position) -> u64 {
         let (chain, columns) = (self.topics.chain(topic, age), self.columns(age));
@@ -149,8 +149,8 @@ impl TopicIndex {
             return 0;
         }
         let before = columns
-            .mark(topic, after)
-            .map_or(0, |mark| mark.pushed_bytes);
+            .waypoint(topic, after)
+            .map_or(0, |waypoint| waypoint.pushed_bytes);
         chain.bytes.min(chain.pushed_bytes - before)
     }
 
@@ -184,8 +184,8 @@ impl TopicIndex {
             return Some(chain.first);
         }
         let start = columns
-            .mark(topic, after)
-            .map_or(chain.first, |mark| mark.number);
+            .waypoint(topic, after)
+            .map_or(chain.first, |waypoint| waypoint.number);
         let mut places = std::iter::successors(Some(start), |number| columns.after(*number));
         places.find(|number| columns.position(*number) > after)
     }

@@ -313,7 +313,7 @@ impl MembershipHandler<'_> {
             Some(terms) if terms.options == options => terms,
             Some(mut terms) => {
                 if self.version >= Version::PRIVATE_MARKERS {
-                    let receipt = terms.marker.receipt(terms.options);
+                    let receipt = terms.marker.read_receipt(terms.options);
                     terms.marker.set_receipt(receipt, options);
                 }
                 Terms { options, ..terms }

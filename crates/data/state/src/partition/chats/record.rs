@@ -357,8 +357,8 @@ impl TopicMembership {
 
     /// The highest position that the user has marked while it had the option `receipts`. Other
     /// members may see only this one. It is [`Position::START`] if there is none.
-    pub fn receipt(&self) -> Position {
-        self.marker.receipt(self.options)
+    pub fn read_receipt(&self) -> Position {
+        self.marker.read_receipt(self.options)
     }
 
     /// The position at which the user has joined this chat.
@@ -411,7 +411,7 @@ impl VisibleHistory {
 }
 
 impl Marker {
-    pub(crate) fn receipt(self, options: MembershipOptions) -> Position {
+    pub(crate) fn read_receipt(self, options: MembershipOptions) -> Position {
         self.stored_receipt
             .unwrap_or_else(|| self.implied_receipt(options))
     }

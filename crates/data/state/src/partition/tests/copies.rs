@@ -1,6 +1,6 @@
 //! Erasures follow the push events and dead letters that repeat the text of their messages.
 
-use magpie_codec::{ClusterMark, MessageId, MessageProperties};
+use magpie_codec::{IdScheme, MessageId, MessageProperties};
 
 use super::*;
 use crate::{ErasedBy, Erasure, RecordFate, RecordedErasure, partition_of, preview_properties};
@@ -21,7 +21,7 @@ fn chat() -> TopicName {
 
 /// The event about Ann's message, which may also report another one.
 fn event(reports_another: bool) -> Arc<Message> {
-    let id = MessageId::new(HERE.0, SOURCE.0, ClusterMark::new(1));
+    let id = MessageId::new(HERE.0, SOURCE.0, IdScheme::new(1));
     let sender = ANN;
     let preview = reports_another.then_some(10..WITH_PREVIEW.len() - 1);
     let properties = MessageProperties {
@@ -60,7 +60,7 @@ fn reject(replica: &mut Replica, original: &Message) -> Arc<Message> {
     replica.apply(&PartitionCommand::Sinks(Box::new(rules)));
     let mut letter = original.clone();
     letter.topic = topic(LETTERS);
-    let id = MessageId::new(HERE.0, SOURCE.0, ClusterMark::new(1));
+    let id = MessageId::new(HERE.0, SOURCE.0, IdScheme::new(1));
     let named = preview_properties(&original.topic, [(id, None)], None);
     let properties = letter.properties.get_or_insert_default();
     properties.user_properties.splice(..0, named);

@@ -479,7 +479,7 @@ fn a_receipt_is_the_highest_position_marked_with_receipts() {
             }));
             world.users.send(A1, &[request, mark]);
             let stored = world.users.state.memberships().of_user("ann", "", 1);
-            assert_eq!(stored[0].receipt(), Position(expected[column]));
+            assert_eq!(stored[0].read_receipt(), Position(expected[column]));
             let sent = TopicMembership::encode_list(&stored);
             assert_eq!(TopicMembership::decode_list(sent).unwrap(), stored);
         }

@@ -56,8 +56,8 @@ impl Line {
         } else {
             Position::START
         };
-        if membership.receipt() != implied {
-            line["receipt"] = id(membership.receipt());
+        if membership.read_receipt() != implied {
+            line["receipt"] = id(membership.read_receipt());
         }
         if marker.muted_until_ms > 0 {
             line["muted_until_ms"] = json!(marker.muted_until_ms);
@@ -115,7 +115,7 @@ fn take_reference(
 }
 
 fn id_of(cluster: &Cluster, partition: PartitionId, position: Position) -> String {
-    MessageId::new(partition.0, position.0, cluster.mark()).to_string()
+    MessageId::new(partition.0, position.0, cluster.id_scheme()).to_string()
 }
 
 fn object_without(field: &str, object: &impl Serialize) -> Value {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_cluster::{ActivityKind, ChatActivity, Cluster};
-use magpie_codec::{ClusterMark, Message, MessageId, Text, TopicName};
+use magpie_codec::{IdScheme, Message, MessageId, Text, TopicName};
 use magpie_state::{PartitionId, Position, TopicMembership};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -44,7 +44,7 @@ pub(crate) struct Members {
 pub(super) struct Roster {
     topic: TopicName,
     partition: PartitionId,
-    mark: ClusterMark,
+    scheme: IdScheme,
     pub(super) shows_presence: bool,
     members: BTreeMap<Text, Member>,
     /// The last name that it covers, if the chat has more members.
@@ -78,7 +78,7 @@ impl Roster {
         Self {
             topic: topic.clone(),
             partition: cluster.partition_of(topic),
-            mark: cluster.mark(),
+            scheme: cluster.id_scheme(),
             shows_presence: cluster.memberships.notices.shows_presence(),
             members: BTreeMap::new(),
             last: None,
@@ -187,7 +187,7 @@ impl Roster {
             let (user, known) = (membership.user.compact(), before.remove(&membership.user));
             let mut member = Member {
                 joined: membership.joined(),
-                read: membership.receipt(),
+                read: membership.read_receipt(),
                 online: known.map_or_else(|| *online.get(&user)?, |it| it.online),
             };
             magpie_failpoint::case!(
@@ -236,7 +236,7 @@ impl Roster {
     }
 
     fn id(&self, position: Position) -> String {
-        MessageId::new(self.partition.0, position.0, self.mark).to_string()
+        MessageId::new(self.partition.0, position.0, self.scheme).to_string()
     }
 
     /// Beyond the chat's rate, it ends the watches instead. Their clients then get one list of members.

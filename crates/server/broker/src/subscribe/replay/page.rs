@@ -46,7 +46,7 @@ pub(crate) fn gap_notice(
 
 /// `upto` is the end of one partition's log, so it is a starting point only for a filter without wildcards.
 fn live_notice(cluster: &Cluster, part: &ReplayPart, upto: Position) -> Message {
-    let upto = MessageId::new(part.cursor.partition.0, upto.0, cluster.mark());
+    let upto = MessageId::new(part.cursor.partition.0, upto.0, cluster.id_scheme());
     let body = serde_json::json!({
         "filter": part.filter.as_str(),
         "from": part.start.as_str(),

@@ -87,7 +87,7 @@ impl MembershipHandler<'_> {
         }
         marker.muted_until_ms = muted_until_ms.unwrap_or(marker.muted_until_ms);
         if terms.options.receipts && self.version >= Version::PRIVATE_MARKERS {
-            marker.set_receipt(before.receipt(terms.options).max(read), terms.options);
+            marker.set_receipt(before.read_receipt(terms.options).max(read), terms.options);
         }
         let is_changed = *marker != before;
         if is_changed {

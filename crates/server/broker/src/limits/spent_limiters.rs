@@ -1,7 +1,7 @@
 //! Keeps the publish rate limiters of closed connections until they have refilled, so that reconnecting does not grant a new burst.
 //!
 //! A client can choose a new Client Identifier for each connection, so limiters are kept by user name; only anonymous clients are told apart by
-//! their identifier. Each new connection takes over at most one limiter, so a user's concurrent connections keep separate budgets.
+//! their identifier. Each new connection takes over at most one limiter, so a user's concurrent connections keep separate allowances.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -17,7 +17,7 @@ use super::token_bucket::TokenBucket;
 
 /// Beyond this many, a closed connection's limiter is forgotten. They take about 100 bytes each.
 const KEPT_MAX: usize = 65_536;
-/// The most owners in each generation of the budgets for CONNECT packets.
+/// The most owners in each generation of the allowances for CONNECT packets.
 const OWNERS_MAX: usize = 16 * 1024;
 
 /// The longest that a client waits for what another client of its user has spent.
@@ -27,10 +27,10 @@ const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
 /// The limiters that closed connections left on this node.
 #[derive(Debug, Default)]
-pub(crate) struct SpentBudgets {
+pub(crate) struct SpentLimiters {
     hasher: RandomState,
     table: Mutex<Table>,
-    /// The byte budget for the CONNECT packets of each owner. A connection's own limiter cannot
+    /// The byte allowance for the CONNECT packets of each owner. A connection's own limiter cannot
     /// bound those, because it begins after the attach has committed.
     connects: Mutex<RecentMap<u64, TokenBucket, OWNERS_MAX>>,
 }
@@ -43,7 +43,7 @@ struct Table {
     swept_at: Option<Instant>,
 }
 
-impl SpentBudgets {
+impl SpentLimiters {
     /// Counts a CONNECT, unless its user's earlier ones have overdrawn the byte rate. Returns whether
     /// the client may attach.
     pub(crate) fn admit_connect(
@@ -143,7 +143,7 @@ mod tests {
 
     /// Connects every 10 ms for three seconds, and publishes until the limit of 5 a second intervenes. Returns the accepted messages.
     fn accepted(policy: RatePolicy, subjects: &[Subject]) -> u32 {
-        let budgets = SpentBudgets::default();
+        let budgets = SpentLimiters::default();
         let start = Instant::now();
         let mut accepted = 0;
         for (step, subject) in (0..300).zip(subjects.iter().cycle()) {
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn another_device_of_the_user_inherits_only_a_short_pause() {
-        let budgets = SpentBudgets::default();
+        let budgets = SpentLimiters::default();
         let now = Instant::now();
         let new =
             || PublishRate::new(0, ByteSize(1000), RatePolicy::Throttle, now).expect("a limit");

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::Error;
 
 /// Evicts with the CLOCK algorithm. A value that is in use counts until its reader drops it.
-pub(crate) struct Budget<T> {
+pub(crate) struct CacheLimit<T> {
     max: u64,
     used: Arc<AtomicU64>,
     queue: Mutex<Queue<T>>,
@@ -35,7 +35,7 @@ pub(crate) struct Cached<T> {
     used: Arc<AtomicU64>,
 }
 
-impl<T> Budget<T> {
+impl<T> CacheLimit<T> {
     pub(crate) fn new(max: u64) -> Arc<Self> {
         let queue = Queue {
             slots: VecDeque::new(),

@@ -37,14 +37,14 @@ impl Erased {
 }
 
 /// Positions that only rise.
-pub(crate) struct Mark {
+pub(crate) struct Watermark {
     prefix: &'static str,
     value: Mutex<Erased>,
     /// Held during a write, which readers do not wait for.
     writing: Mutex<()>,
 }
 
-impl Mark {
+impl Watermark {
     pub(crate) fn find(prefix: &'static str, file_names: &[String]) -> Self {
         let parse = |name: &String| {
             let text = name.strip_prefix(prefix)?;

@@ -1,6 +1,6 @@
-//! Commits the client's marks. Its other requests run in `connection::history`.
+//! Commits the client's marker requests. Its other requests run in `connection::history`.
 //!
-//! A mark runs in a task of its own, so that it waits for no read, and takes effect even if a DISCONNECT follows at once.
+//! A marker request runs in a task of its own, so that it waits for no read, and takes effect even if a DISCONNECT follows at once.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,34 +13,37 @@ use magpie_codec::TopicName;
 use magpie_session::Ticket;
 use tokio::sync::{oneshot, watch};
 
-use crate::chats::{MarkRequest, Marked};
+use crate::chats::{MarkerRequest, MarkerState};
 use crate::connection::requester::Requester;
 use crate::delivery::history::request::Reply;
 use crate::delivery::history::{Code, Failure};
 use crate::limits::token_bucket::TokenBucket;
 use crate::task;
 
-/// The marks of a connection that are not answered yet, in order.
-pub(crate) struct Marks {
-    /// Unlike a read, a mark above this rate or the limit on open requests is not refused: reading pauses.
+/// The marker requests of a connection that are not answered yet, in order.
+pub(crate) struct MarkerRequests {
+    /// Unlike a read, a marker request above this rate or the limit on open requests is not refused: reading pauses.
     pub(crate) rate: TokenBucket,
     paused_until: Option<Instant>,
-    open: VecDeque<(OpenMark, oneshot::Receiver<Result<Marked, Failure>>)>,
+    open: VecDeque<(
+        OpenMarkerRequest,
+        oneshot::Receiver<Result<MarkerState, Failure>>,
+    )>,
     done: u64,
-    /// Resolves when the latest mark is done that [depends on its order](MarkRequest::is_ordered).
+    /// Resolves when the latest marker request is done that [depends on its order](MarkerRequest::is_ordered).
     last_ordered: Option<oneshot::Receiver<()>>,
-    /// While this exists, the marks at QoS 0 may wait for those of other connections.
+    /// While this exists, the marker requests at QoS 0 may wait for those of other connections.
     patience: Option<watch::Sender<()>>,
 }
 
-pub(crate) struct OpenMark {
+pub(crate) struct OpenMarkerRequest {
     pub(crate) ticket: Option<Ticket>,
     pub(crate) reply: Reply,
-    /// The answer to the previous mark of the same chat, which may have committed later than this one.
-    previous: Option<Marked>,
+    /// The answer to the previous marker request of the same chat, which may have committed later than this one.
+    previous: Option<MarkerState>,
 }
 
-impl Marks {
+impl MarkerRequests {
     pub(crate) const fn new(rate: TokenBucket) -> Self {
         Self {
             rate,
@@ -56,7 +59,7 @@ impl Marks {
         &mut self,
         client: &Requester<'_>,
         chat: TopicName,
-        mark: MarkRequest,
+        mark: MarkerRequest,
         ticket: Option<Ticket>,
         reply: Reply,
         now: Instant,
@@ -80,7 +83,7 @@ impl Marks {
         let (chats, (reply_to, result)) = (Arc::clone(&client.node.chats), oneshot::channel());
         let (ending, ended) = oneshot::channel();
         let previous = mark.is_ordered().then(|| self.last_ordered.replace(ended));
-        let open = OpenMark {
+        let open = OpenMarkerRequest {
             ticket,
             reply,
             previous: None,
@@ -135,7 +138,7 @@ impl Marks {
     pub(crate) fn poll_done(
         &mut self,
         cx: &mut Context<'_>,
-    ) -> Option<(OpenMark, Result<Marked, Failure>)> {
+    ) -> Option<(OpenMarkerRequest, Result<MarkerState, Failure>)> {
         let Poll::Ready(result) = self.open.front_mut()?.1.poll_unpin(cx) else {
             return None;
         };
@@ -143,7 +146,7 @@ impl Marks {
         let stopping = |_| Err(Failure::new(Code::Unavailable, "the node is stopping"));
         let (mut mark, mut result) = (self.open.pop_front()?.0, result.unwrap_or_else(stopping));
         if let Ok(marked) = &mut result {
-            let is_newer = |it: &Marked| marked.index.is_some() && it.index > marked.index;
+            let is_newer = |it: &MarkerState| marked.index.is_some() && it.index > marked.index;
             if let Some(newer) = mark.previous.take().filter(is_newer) {
                 *marked = newer;
             }
