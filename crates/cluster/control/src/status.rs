@@ -10,7 +10,7 @@ use magpie_partitions::{
     GroupStatus, LogStatus, MemberStatus, PartitionContents, Readiness, Status,
 };
 use magpie_raft::RaftGroup;
-use magpie_state::control::MemberState;
+use magpie_state::control::{MemberState, Zones};
 use magpie_state::{NodeId, PartitionId, StateMachine};
 use tokio::time::Instant;
 
@@ -19,8 +19,7 @@ use crate::members::peers::SupportedVersions;
 use crate::plane::ControlPlane;
 
 impl ControlPlane {
-    /// This node's status, without the tail positions, which the caller adds.
-    pub fn status(&self) -> Status {
+    fn member_statuses(&self, zones: &Zones) -> Vec<MemberStatus> {
         let control = self.node.groups.control();
         let voters = control
             .map(|group| group.members().voters)
@@ -31,7 +30,6 @@ impl ControlPlane {
             .into_iter()
             .filter_map(|(node, supported_versions)| Some((node, supported_versions?)))
             .collect();
-        let zones = self.members.reported_zones();
         let nodes = self.members.recorded().into_iter();
         let slow = nodes.filter_map(|(node, ..)| Some((node, self.members.slowness(node)?)));
         let slow: HashMap<_, _> = slow.collect();
@@ -41,7 +39,7 @@ impl ControlPlane {
                 .state(|state| state.set_aside().filter(|node| state.is_up(*node)))
         });
         let peers = &self.members.peers;
-        let (members, routes) = self.control.state(|state| {
+        self.control.state(|state| {
             let members = state.members().values().map(|member| MemberStatus {
                 cluster_secret: self.members.secrets_of(member.id).0,
                 has_second_secret: self.members.secrets_of(member.id).1,
@@ -76,8 +74,13 @@ impl ControlPlane {
                 voter: voters.contains(&member.id),
                 this: member.id == self.node.id(),
             });
-            (members.collect(), state.routes().len())
-        });
+            members.collect()
+        })
+    }
+
+    /// This node's status, without the tail positions, which the caller adds.
+    pub fn status(&self) -> Status {
+        let zones = self.members.reported_zones();
         let count = self
             .control
             .settings()
@@ -96,8 +99,11 @@ impl ControlPlane {
                 .filter(|it| !(it.equal && is_hung)),
             ..group_status(&self.members, partition.to_string(), group)
         });
-        let control =
-            control.map(|group| group_status(&self.members, String::from("control"), group));
+        let control = self
+            .node
+            .groups
+            .control()
+            .map(|group| group_status(&self.members, String::from("control"), group));
         let lacking = self.lacking_history();
         debug_assert!(
             lacking.is_sorted_by_key(|(partition, _)| *partition),
@@ -111,9 +117,9 @@ impl ControlPlane {
                 Readiness::Ready => String::new(),
                 Readiness::NotReady(why) => why.clone(),
             },
-            members,
+            members: self.member_statuses(&zones),
             groups: control.into_iter().chain(partitions).collect(),
-            routes,
+            routes: self.control.state(|state| state.routes().len()),
             foreign_seeds: self.health.seed_check.foreign_seeds(),
             secret_refusals: self.members.secret_refusals(),
             margin: self.members.margin(),

@@ -23,10 +23,11 @@ use magpie_state::{ClientId, EncodedRecords, PartitionId, Record};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
+pub use crate::interface::publish::{OnDone, PendingWill};
 use crate::interface::status::fatal_switch::FatalSwitch;
 use crate::outages::Outages;
 use crate::{Error, Exception, Partitions, Submitted};
-pub use append::{Appended, PendingWill, check, propose_append};
+pub use append::{Appended, check, propose_append};
 use held::Held;
 use overdue::Overdue;
 use refusals::MemoryRefusals;
@@ -53,9 +54,6 @@ pub struct OutboxBatchId {
     /// An index of the source's log at which the outbox held the batch.
     pub index: u64,
 }
-
-/// Called once with the outcome, usually from another task; must not block.
-pub type OnDone = Box<dyn FnOnce(Submitted) + Send>;
 
 /// Takes a control record that needs no commit of its own, if there is one; must not block.
 pub type Rider = Box<dyn Fn() -> Option<Record> + Send + Sync>;

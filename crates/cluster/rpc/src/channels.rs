@@ -23,7 +23,7 @@ use tower::service_fn;
 
 use super::directory::Directory;
 use super::identity::{Credentials, Identity};
-use super::serve::{
+use super::limits::{
     CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, KEEP_ALIVE_EVERY, KEEP_ALIVE_WITHIN,
     STREAM_WINDOW_BYTES,
 };

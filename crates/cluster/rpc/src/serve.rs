@@ -1,6 +1,6 @@
 //! The server side: one listener and one gRPC server for all services of the node.
 //!
-//! This module accepts connections, completes their TLS handshakes, and sets the HTTP/2 limits that the client side shares. It does not
+//! This module accepts connections, completes their TLS handshakes, and sets the HTTP/2 limits. It does not
 //! check calls: [`Handlers`] does that.
 
 use std::convert::Infallible;
@@ -20,20 +20,13 @@ use tracing::debug;
 
 use super::cancellable_socket::CancellableSocket;
 use super::handlers::Handlers;
+use super::limits::{
+    CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, KEEP_ALIVE_EVERY, KEEP_ALIVE_WITHIN,
+    STREAM_WINDOW_BYTES,
+};
 use super::socket::{Socket, Wire};
 use super::tls::NodeTls;
 
-/// HTTP/2 flow control window of one stream.
-pub(super) const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-/// HTTP/2 flow control window of one connection.
-pub(super) const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// The largest HTTP/2 frame that a node accepts. Each frame takes a write of its own, but pings and
-/// other streams wait for the frame that is being written.
-pub(super) const FRAME_BYTES_MAX: u32 = 128 << 10;
-/// The interval of HTTP/2 keep-alive pings.
-pub(super) const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(2);
-/// A connection is closed if a ping is not acknowledged within this time.
-pub(super) const KEEP_ALIVE_WITHIN: Duration = Duration::from_secs(4);
 /// The limit on accepted connections that have sent nothing yet or are in their TLS handshake. Further ones wait in the listen backlog.
 const OPENING_MAX: usize = 64;
 /// A plain TCP connection that sends nothing for this long is closed. Nodes send the HTTP/2 preface immediately.
@@ -42,8 +35,6 @@ const FIRST_BYTE_WITHIN: Duration = Duration::from_secs(5);
 const TLS_HANDSHAKE: u8 = 0x16;
 /// The limit on concurrent HTTP/2 streams per connection.
 const STREAMS_MAX: u32 = 4096;
-/// The largest gRPC message between nodes.
-pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 /// Serves calls, with mTLS if `tls` is given, until `stop` is cancelled. Then it shuts down gracefully: it sends GOAWAY and waits for the
 /// calls in progress. Handlers must therefore end their streams, as a Raft group does when it stops.

@@ -33,12 +33,6 @@ impl Endpoint {
         self.address.ip().is_loopback() && !self.has_proxy_header && !has_http_proxy
     }
 
-    /// Whether its clients can present a certificate, to the node or to a trusted proxy.
-    pub fn takes_certificates(&self) -> bool {
-        let has_ca = self.tls.as_ref().is_some_and(|it| it.client_ca.is_some());
-        has_ca || !self.proxy_certificates_from.is_empty()
-    }
-
     /// Whether to believe the certificate name in a PROXY header from this address.
     pub fn takes_certificates_from(&self, proxy: IpAddr) -> bool {
         let mut networks = self.proxy_certificates_from.iter();

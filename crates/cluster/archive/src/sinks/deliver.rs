@@ -88,7 +88,7 @@ struct Sent<'a> {
     forgotten: Position,
 }
 
-/// What follows a request that has failed.
+/// The next step after a request has failed.
 enum Verdict {
     EndPage(Next),
     /// The remaining events are sent again, in smaller batches.

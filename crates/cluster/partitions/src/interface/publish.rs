@@ -7,7 +7,6 @@ use magpie_state::partition::{Attached, Rejection};
 use magpie_state::{ClientId, EncodedRecords, NodeId, PartitionId, Position, RuleSet};
 
 use crate::Error;
-use crate::stream::{OnDone, PendingWill};
 
 /// Records for one partition, to be committed together and in this order.
 pub struct Submission {
@@ -19,6 +18,9 @@ pub struct Submission {
     /// Called once with the outcome.
     pub done: OnDone,
 }
+
+/// Called once with the outcome, usually from another task; must not block.
+pub type OnDone = Box<dyn FnOnce(Submitted) + Send>;
 
 /// The outcome of a submission.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,6 +73,17 @@ pub struct Attaches {
     pub foreign: Vec<u32>,
     /// The wills and other messages of the clients' earlier connections that are in the outbox.
     pub last_words: Vec<PendingWill>,
+}
+
+/// A message of a client's earlier connection, usually its will, that is still in the outbox.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PendingWill {
+    /// Ordinal (0-based) of the client's attach in the batch.
+    pub attach: u32,
+    /// The partition of the message's topic.
+    pub target: PartitionId,
+    /// Number of the outbox batch that contains the message.
+    pub seq: u64,
 }
 
 /// Why a committed record did not take effect.

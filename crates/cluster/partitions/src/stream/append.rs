@@ -9,6 +9,7 @@ use magpie_state::partition::{Append, AppendAnswer, PartitionAnswer, PartitionSt
 use magpie_state::{DecodeError, NodeIncarnation, PartitionId, Record};
 
 use crate::index::PartitionIndex;
+use crate::interface::publish::PendingWill;
 use crate::proto;
 
 /// The leader's response to a batch.
@@ -19,17 +20,6 @@ pub struct Appended {
     pub answer: PartitionAnswer,
     /// The pending wills of the clients that the batch attached.
     pub last_words: Vec<PendingWill>,
-}
-
-/// A message of a client's earlier connection, usually its will, that is still in the outbox.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PendingWill {
-    /// Ordinal (0-based) of the client's attach in the batch.
-    pub attach: u32,
-    /// The partition of the message's topic.
-    pub target: PartitionId,
-    /// Number of the outbox batch that contains the message.
-    pub seq: u64,
 }
 
 /// Checks that this version can read another node's batch. Call it before proposing: an unreadable entry would stop every replica.

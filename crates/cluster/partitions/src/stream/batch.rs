@@ -8,7 +8,7 @@ use magpie_state::partition::{Attached, Outcome};
 use magpie_state::{ClientId, EncodedRecords, Position};
 use tokio::time::Instant;
 
-use super::append::PendingWill;
+use super::PendingWill;
 use super::{Item, OnDone, Rider};
 use crate::{Attaches, Committed, Exception, Submitted};
 

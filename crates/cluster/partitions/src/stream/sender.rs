@@ -21,7 +21,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::append::{Appended, PendingWill, propose_parts};
+use super::PendingWill;
+use super::append::{Appended, propose_parts};
 use super::batch::{Batch, Member};
 use super::overdue::Overdue;
 use super::refusals::MemoryRefusals;

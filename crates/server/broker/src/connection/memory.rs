@@ -61,7 +61,7 @@ impl Input {
     ) -> usize {
         debug_assert!(
             self.intake != Intake::Paused,
-            "each read decides anew whether to pause"
+            "each read decides again whether to pause"
         );
         if !pressure.is_short() {
             return usize::MAX;

@@ -244,7 +244,7 @@ struct Draft<'a> {
     completeness: Completeness,
     /// The last message of this page, or else of the previous one.
     last: Option<HistoryCursor>,
-    /// What the newest edit of a message says about the mention. A count meets it before its
+    /// Whether the newest edit of each message mentions the user. A count meets it before its
     /// original.
     edited: BTreeMap<u64, Option<bool>>,
     visits: u32,

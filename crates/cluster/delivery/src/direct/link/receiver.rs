@@ -18,6 +18,8 @@ use tonic::{Request, Status};
 use super::{frame, spawn_link_task};
 use crate::proto;
 
+const LOG: &str = "magpie_cluster::services::links";
+
 /// Capacity of the queue of outgoing acknowledgements.
 const ACKS: usize = 16;
 /// The longest delay of an acknowledgement that nothing waits for.
@@ -91,7 +93,7 @@ impl LinkReceiver {
         mut frames: Incoming<proto::LinkFrame>,
         acks: mpsc::Sender<Result<proto::LinkAck, Status>>,
     ) -> Option<()> {
-        tracing::debug!("incoming link opened");
+        tracing::debug!(target: LOG, "incoming link opened");
         let source = self.source(peer.node);
         let mut delayed = None;
         let mut delays = magpie_task::ticks(ACK_WITHIN);
@@ -143,6 +145,7 @@ impl LinkReceiver {
         for number in frame.first..frame.first + u64::from(frame.count) {
             let Some(message) = frame::decode(&mut rest, self.partitions.local.node) else {
                 tracing::error!(
+                    target: LOG,
                     peer = %source.node,
                     "cannot decode a message from another node, which may run a newer release"
                 );
