@@ -10,13 +10,17 @@ fn main() -> Result<(), Box<dyn Error>> {
     let name = env!("CARGO_PKG_NAME").trim_start_matches("magpie-");
     // Cargo runs a build script in the directory of its crate.
     let folder = Path::new("../../../proto").join(name);
-    println!("cargo::rerun-if-changed={}", folder.display());
     let mut files = Vec::new();
     for entry in folder.read_dir()? {
         files.push(entry?.path());
     }
     files.retain(|file| file.extension().is_some_and(|it| it == "proto"));
     files.sort();
+    // A new file comes with a new call. The time of the folder would change with every copy of it.
+    println!("cargo::rerun-if-changed=src/proto.rs");
+    for file in &files {
+        println!("cargo::rerun-if-changed={}", file.display());
+    }
     let descriptors = protox::compile(&files, [&folder])?;
     tonic_prost_build::configure()
         .bytes(".")
