@@ -3,8 +3,9 @@
 //! A call to this node goes straight to its handler. A read that a client waits for is retried until
 //! the publish deadline. A periodic task calls once, because its next round is the retry.
 //!
-//! Each failure is returned with its cause, and logged, so a caller that only needs to know whether
-//! there was a reply may drop the error.
+//! Each failure is returned with its cause. It is also logged if the call to another node has
+//! failed, or a retried read has reached its deadline. A single call to a leader that is unknown,
+//! replaced or unavailable only returns its cause.
 
 mod batch;
 mod large;
