@@ -383,7 +383,8 @@ impl Formation {
             }
             let calls = open.iter().map(async |(node, channel)| {
                 let call = magpie_rpc::call(channel.clone(), request.clone(), Some(HELLO_WITHIN));
-                (*node, call.await.is_ok())
+                let log = |cause: &_| self.node.log_failure::<proto::FoundRequest>(node, cause);
+                (*node, call.await.inspect_err(log).is_ok())
             });
             for (node, has_it) in futures::future::join_all(calls).await {
                 if has_it {

@@ -3,9 +3,8 @@
 //! A call to this node goes straight to its handler. A read that a client waits for is retried until
 //! the publish deadline. A periodic task calls once, because its next round is the retry.
 //!
-//! Each failure is returned with its cause. It is also logged if the call to another node has
-//! failed, or a retried read has reached its deadline. A single call to a leader that is unknown,
-//! replaced or unavailable only returns its cause.
+//! Each failure is returned with its cause, and logged. Those of this node's own handlers are logged
+//! at the level `debug`, because a local replica that lags or is missing is usual.
 
 mod batch;
 mod large;
@@ -240,10 +239,11 @@ impl Calls {
         Box::pin(async move {
             let outages = &self.0.leaders.outages;
             let checked = outages.check([partition]);
-            checked.map_err(|outage| CallError::NotSent(outage.to_string().into()))?;
+            let fail = |cause| self.unled(partition, method, cause);
+            checked.map_err(|outage| fail(CallError::NotSent(outage.to_string().into())))?;
             let reply = pin!(self.send_to_leader(partition, method, request, within));
             let reply = outages.during(partition, reply).await;
-            reply.unwrap_or_else(|outage| Err(CallError::Unknown(outage.to_string().into())))
+            reply.unwrap_or_else(|outage| Err(fail(CallError::Unknown(outage.to_string().into()))))
         })
     }
 
@@ -256,14 +256,16 @@ impl Calls {
         within: Timeout,
     ) -> Result<Payload, CallError> {
         let leaders = &self.0.leaders;
-        let leader = leaders.leader(group_of(partition)).ok_or(NO_LEADER)?;
+        let leader = leaders.leader(group_of(partition));
+        let leader = leader.ok_or_else(|| self.unled(partition, method, NO_LEADER))?;
         let reply = self.send(leader, method, request, within);
         if leader == self.0.node {
             // The local replica notices by itself when it no longer leads.
             return reply.await;
         }
         let reply = leaders.while_led_by(group_of(partition), leader, reply);
-        reply.await.unwrap_or(Err(LEADER_CHANGED))
+        let reply = reply.await;
+        reply.unwrap_or_else(|| Err(self.unled(partition, method, LEADER_CHANGED)))
     }
 
     fn send(
@@ -319,9 +321,14 @@ impl Calls {
     }
 
     fn log_failure(&self, node: NodeId, method: &Method, cause: &CallError) {
-        if self.0.failures.admits_about(method.path) {
-            tracing::info!(target: LOG, peer = %node, call = method.path, %cause, "a call to another node has failed");
-        }
+        self.0.channels.log_failure(method.path, &node, cause);
+    }
+
+    /// Logs that a call has found no leader that could answer it.
+    fn unled(&self, partition: PartitionId, method: &Method, cause: CallError) -> CallError {
+        let to = format_args!("the leader of partition {partition}");
+        self.0.channels.log_failure(method.path, &to, &cause);
+        cause
     }
 
     fn log_unreadable(&self, method: &Method, cause: &CallError) {

@@ -6,6 +6,7 @@
 mod dialler;
 
 use std::collections::HashMap;
+use std::fmt::Display;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,13 +15,14 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use magpie_dial::{Names, TcpStream};
 use magpie_state::NodeId;
-use magpie_task::OpaqueArc;
+use magpie_task::{OpaqueArc, Throttle};
 use parking_lot::Mutex;
 use tokio::io::DuplexStream;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 
+use super::call_error::CallError;
 use super::directory::Directory;
 use super::identity::{Credentials, Identity};
 use super::limits::{
@@ -29,6 +31,8 @@ use super::limits::{
 };
 use super::tls::NodeTls;
 use dialler::{CONNECT_WITHIN, Dialler};
+
+const LOG: &str = "magpie_cluster::calls";
 
 /// A channel that adds this node's credentials to every call. Cheap to clone; connects at the first call.
 pub type PeerChannel = InterceptedService<Channel, Credentials>;
@@ -72,6 +76,8 @@ struct ChannelPool {
     open: Mutex<HashMap<(NodeId, Purpose), PooledChannel>>,
     /// The nodes that are not dialled directly. Locked after `open`.
     tunnels: Mutex<HashMap<NodeId, Tunnel>>,
+    /// By the path of the call.
+    failures: Throttle<&'static str>,
 }
 
 struct PooledChannel {
@@ -99,6 +105,7 @@ impl Channels {
                 tls,
                 open: Mutex::default(),
                 tunnels: Mutex::default(),
+                failures: Throttle::default(),
             }),
         }
     }
@@ -126,6 +133,13 @@ impl Channels {
             self.dial_node(node, tunnel)
         });
         pooled.channel.clone()
+    }
+
+    /// Logs why the call with this path has failed, at most twice a minute for each path.
+    pub fn log_failure(&self, call: &'static str, to: &dyn Display, cause: &CallError) {
+        if self.inner.failures.admits_about(call) {
+            tracing::info!(target: LOG, %to, call, %cause, "a call between nodes has failed");
+        }
     }
 
     /// All pooled channels.

@@ -241,7 +241,12 @@ impl Announcer {
             previous_nonce: announcement.previous_nonce,
         };
         let within = self.node.config.for_call(JUDGE_WITHIN);
-        let Ok(reply) = magpie_rpc::call(channel, request, Some(within)).await else {
+        let reply = magpie_rpc::call(channel, request, Some(within)).await;
+        let log = |cause: &_| {
+            self.node
+                .log_failure::<proto::JudgeRequest>(&"a member", cause)
+        };
+        let Ok(reply) = reply.inspect_err(log) else {
             return false;
         };
         match serde_json::from_slice(&reply.answer) {
@@ -313,10 +318,14 @@ impl Announcer {
             // Only a member that responds gets the time to call back, or a stalled one would delay the start.
             let within = call_within + config.dial_back_within() * u32::from(is_heard);
             let channel = channels
-                .entry(address)
+                .entry(address.clone())
                 .or_insert_with_key(|address| self.node.channels.stranger(address));
             let reply = magpie_rpc::call(channel.clone(), request.clone(), Some(within)).await;
-            if let Ok(reply) = reply
+            let log = |cause: &_| {
+                self.node
+                    .log_failure::<proto::AnnounceRequest>(&address, cause)
+            };
+            if let Ok(reply) = reply.inspect_err(log)
                 && let Ok(answer) = serde_json::from_slice(&reply.answer)
             {
                 return Some(answer);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use magpie_partitions::interface::group_ids::CONTROL;
 use magpie_partitions::{Error, Timeout};
 use magpie_raft::ProposeError;
-use magpie_rpc::Purpose;
+use magpie_rpc::{Purpose, StreamCall};
 use magpie_state::control::{ControlAnswer, ControlCommand, Service};
 use magpie_state::{NodeId, NodeIncarnation};
 use magpie_task::Backoff;
@@ -179,7 +179,11 @@ impl ControlGroup {
         }
         let channel = || self.node.channels.to(leader, Purpose::Forwarding);
         let request = proto::ControlIndexRequest {};
-        let reply = self.reads.call(leader, request, channel).await.ok()?;
+        let reply = self.reads.call(leader, request, channel).await;
+        let path = proto::ControlIndexRequest::METHOD.path;
+        let reply = reply
+            .inspect_err(|cause| self.node.channels.log_failure(path, &leader, cause))
+            .ok()?;
         Some(reply.index).filter(|index| *index > 0)
     }
 

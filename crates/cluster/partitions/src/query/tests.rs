@@ -13,13 +13,23 @@ use crate::proto;
 const PARTITION: PartitionId = PartitionId(0);
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_is_not_waited_for_when_there_is_another() {
+async fn a_leader_is_not_waited_for_when_there_is_another_and_the_log_says_so() {
+    // With a single subscriber, another test's thread could disable the statement for all threads.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let log = tracing_subscriber::fmt().with_writer(file.reopen().expect("a file"));
+    let _logging = tracing::subscriber::set_default(log.finish());
     let leader = SilentLeader::of(PARTITION);
     let calls = &leader.partitions.calls;
     let patience = Duration::from_secs(60);
     let asked = calls.leader(PARTITION, proto::ReadIndexRequest::default(), patience);
     let error = leader.replace_during(asked).await.err();
     assert!(matches!(error, Some(CallError::Unknown(_))), "{error:?}");
+    let logged = std::fs::read_to_string(file).expect("a file");
+    assert!(
+        logged.contains("the partition has a new leader"),
+        "{logged}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
