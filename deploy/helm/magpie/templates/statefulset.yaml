@@ -1,6 +1,5 @@
 {{- with $ := include "magpiemq.context" . | fromJson }}
 {{- $name := .Name }}
-{{- $secrets := include "magpiemq.tlsVolumes" . | fromJson }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -58,38 +57,7 @@ spec:
       containers:
         - name: magpie
           {{- include "magpiemq.container" . | nindent 10 }}
-          env:
-            - name: MAGPIE_NODE_NAME
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.name
-            {{- if .Values.zones.enabled }}
-            # Kubernetes copies this label from the host since 1.35. Without it, the node has no zone.
-            - name: MAGPIE_ZONE
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
-            {{- end }}
-            - name: MAGPIE_CLUSTER_ADVERTISE
-              value: $(MAGPIE_NODE_NAME).{{ $name }}-nodes:7883
-            # The nodes that form the cluster. The list does not depend on `replicas`, so scaling restarts no pod.
-            - name: MAGPIE_SEEDS
-              value: {{ $name }}-0.{{ $name }}-nodes:7883,{{ $name }}-1.{{ $name }}-nodes:7883,{{ $name }}-2.{{ $name }}-nodes:7883
-            - name: MAGPIE_CLUSTER_SECRET
-              valueFrom:
-                secretKeyRef:
-                  name: {{ include "magpiemq.secret" . | quote }}
-                  key: {{ quote .Values.secret.clusterSecretKey }}
-            - name: MAGPIE_API_TOKEN
-              valueFrom:
-                secretKeyRef:
-                  name: {{ include "magpiemq.secret" . | quote }}
-                  key: {{ quote .Values.secret.apiTokenKey }}
-            - name: MAGPIE_CONFIG
-              value: /etc/magpie/config/magpie.toml
-            {{- with .Values.extraEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+          env: {{- include "magpiemq.nodeEnv" . | nindent 12 }}
           ports:
             {{- range $listener, $port := include "magpiemq.mqttPorts" . | fromYaml }}
             - name: {{ $listener }}
@@ -156,38 +124,8 @@ spec:
             failureThreshold: 6
             terminationGracePeriodSeconds: 30
           resources: {{- include "magpiemq.nodeResources" . | nindent 12 }}
-          volumeMounts:
-            - name: {{ .Values.storage.claimPrefix }}
-              mountPath: /var/lib/magpie
-            - name: config
-              mountPath: /etc/magpie/config
-            {{- range $volume, $secret := $secrets }}
-            {{- if $secret }}
-            - name: {{ $volume }}
-              mountPath: /etc/magpie/{{ $volume }}
-              readOnly: true
-            {{- end }}
-            {{- end }}
-            {{- with .Values.extraVolumeMounts }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
-      volumes:
-        - name: config
-          downwardAPI:
-            items:
-              - path: magpie.toml
-                fieldRef:
-                  fieldPath: metadata.annotations['magpiemq/config']
-        {{- range $volume, $secret := $secrets }}
-        {{- if $secret }}
-        - name: {{ $volume }}
-          secret:
-            secretName: {{ quote $secret }}
-        {{- end }}
-        {{- end }}
-        {{- with .Values.extraVolumes }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+          volumeMounts: {{- include "magpiemq.nodeMounts" . | nindent 12 }}
+      volumes: {{- include "magpiemq.nodeVolumes" . | nindent 8 }}
   # Kubernetes refuses every change to these, so they have no labels with a version.
   volumeClaimTemplates:
     - metadata:

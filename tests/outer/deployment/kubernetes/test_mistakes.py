@@ -7,7 +7,7 @@ import pytest
 import yaml
 
 from deployment.helm.chart import example, released_chart
-from deployment.kubernetes.namespace import NODES, REPOSITORY, SETTINGS, VERSION, Namespace, block
+from deployment.kubernetes.namespace import NODES, REPOSITORY, SETTINGS, VERSION, Namespace, block, line
 from kit.programs import from_conda
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
@@ -15,6 +15,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
 # A wrong tag then fails without a request to a registry.
 VALUES = {"image": {"repository": REPOSITORY, "tag": VERSION, "pullPolicy": "Never"}, "settings": SETTINGS}
 MISSPELLED = "log_levle"
+CHECK_LOG = "kubectl logs job/magpie-check"
 
 
 @pytest.mark.parametrize(("helm", "mistake", "reason"), [
@@ -35,14 +36,26 @@ def test_an_upgrade_corrects_a_first_install_whose_pods_cannot_start(namespace: 
     assert namespace.identities() == pods and namespace.get("statefulset magpie")["status"]["readyReplicas"] == 3, "an upgrade replaces pods that run"
 
 
-def test_a_misspelled_setting_stops_one_node_in_an_upgrade_from_chart_0_7_and_after_it(namespace: Namespace) -> None:
+def test_an_upgrade_with_a_wrong_setting_changes_no_pod(namespace: Namespace) -> None:
+    namespace.write("values.yaml", VALUES)
+    namespace.upgrade()
+    namespace.await_ready()
+    before = namespace.identities(), namespace.get("statefulset magpie")["spec"]
+    namespace.sh(f"{line('helm upgrade --install').strip()} --set settings.{MISSPELLED}=debug", code=1)
+    assert MISSPELLED in namespace.sh(f"{CHECK_LOG} 2>&1")
+    assert (namespace.identities(), namespace.get("statefulset magpie")["spec"]) == before
+    namespace.upgrade("--set settings.log_level=warn")
+    assert namespace.get("statefulset magpie")["spec"] != before[1]
+
+
+def test_an_unchecked_setting_stops_one_node_in_an_upgrade_from_chart_0_7_and_after_it(namespace: Namespace) -> None:
     """The upgrade also adds no memory limit."""
     namespace.write("values.yaml", VALUES)
     namespace.sh(f"helm install magpie {released_chart('0.7.0')} -f values.yaml")
     namespace.await_ready()
     with namespace.load() as load:
         for _ in ("the pods of chart 0.7.0", "those of this chart"):
-            namespace.upgrade(f"--set settings.{MISSPELLED}=debug")
+            namespace.upgrade(f"--no-hooks --set settings.{MISSPELLED}=debug")
             restart_an_old_pod(namespace, load.progress)
             notes = namespace.upgrade()
             namespace.await_ready()
