@@ -39,11 +39,17 @@ groups:
         annotations:
           summary: "No node of {{ $labels.job }} reports metrics: all are gone, down or unreachable"
       - alert: MagpieNodeNotReady
-        expr: magpie_ready == 0 unless magpie_node_set_aside == 1
+        expr: magpie_ready == 0 unless magpie_node_set_aside == 1 unless magpie_node_standby == 1
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is not ready and refuses clients. Its /readyz gives the reason"
+      - alert: MagpieStandbyBehind
+        expr: min by (job) (magpie_standby_lag_seconds) >= 30
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby of {{ $labels.job }} lags by 30 s or more, so a restore from it would lose as much. magpie ctl alarms gives the cause"
       - alert: MagpieNoLeader
         expr: max by (job, group) (magpie_raft_has_quorum or magpie_raft_has_leader) == 0
         for: 30s
@@ -400,6 +406,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} drops history before the end of its retention period. Run magpie ctl history list, and raise the rule's budget"
+      - alert: MagpieRetainedDropped
+        expr: increase(magpie_retained_dropped_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has dropped retained QoS 0 messages for an unavailable partition. Their topics have older values until they are published again"
       - alert: MagpieQos0Overflow
         expr: increase(magpie_qos0_dropped_total{reason="overflow"}[10m]) > 0
         labels: {severity: warning}

@@ -120,6 +120,7 @@ async fn run_node(
     let manager = ServiceManager::from_environment();
     // First of all: until a handler is installed, its signal kills the process.
     let signals = Signals::install(with_stdin).map_err(|error| Error::Start(error.to_string()))?;
+    let is_standby = config.cluster.is_standby;
     let (node, handle) = Node::bind(config, metrics).await?;
     tokio::spawn(signals.forward(handle.clone(), manager.clone()));
     tokio::spawn(log_filter.follow(handle.log_level()));
@@ -130,7 +131,7 @@ async fn run_node(
             in_memory_clients,
         ));
     }
-    tokio::spawn(manager.report(handle));
+    tokio::spawn(manager.report(handle, is_standby));
     node.run().await
 }
 

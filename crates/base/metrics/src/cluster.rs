@@ -42,6 +42,10 @@ crate::description::declare! {
     MEMBERS_UNREACHABLE: Gauge = "magpie_members_unreachable";
     /// 1 while this node is out of service because it is slow or keeps crashing.
     NODE_SET_ASIDE: Gauge = "magpie_node_set_aside";
+    /// 1 if this node is a standby.
+    NODE_STANDBY: Gauge = "magpie_node_standby";
+    /// The age of the time as of which the standby has everything. It is infinite while that is unknown, and absent without a standby.
+    STANDBY_LAG_SECONDS: Gauge = "magpie_standby_lag_seconds";
     /// Calls with which this node has queried partitions on other nodes. One call may carry many queries.
     PARTITION_CALLS_TOTAL: Counter = "magpie_partition_calls_total";
     /// Linearizable reads that needed the leader's heartbeats, as during an election, a move of replicas or an upgrade.

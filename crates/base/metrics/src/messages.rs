@@ -65,6 +65,8 @@ crate::description::declare! {
     RETAIN_IGNORED_TOTAL: Counter = "magpie_retain_ignored_total";
     /// Size of the retained messages of a partition that this node leads.
     RETAINED_BYTES: Gauge(group) = "magpie_retained_bytes";
+    /// Retained QoS 0 messages that were delivered, but could not wait for their unavailable partition.
+    RETAINED_DROPPED_TOTAL: Counter = "magpie_retained_dropped_total";
     /// Retained messages of a partition that this node leads.
     RETAINED_MESSAGES: Gauge(group) = "magpie_retained_messages";
     /// Messages that this node's replica of a partition did not retain because of retained_max, retained_bytes_max or memory_max.

@@ -99,7 +99,8 @@ impl DrainArgs {
         }
         if !is_drained(&last) {
             bail!(
-                "{name} still has {} clients and leads {} groups",
+                "{name} still has {} clients and leads {} groups. It keeps a group until another replica is running, has caught up and is no standby: \
+                run magpie ctl status. The drain continues until magpie ctl undrain",
                 last.clients,
                 last.leading
             );
@@ -125,19 +126,25 @@ impl UndrainArgs {
             bail!("node {id} is no longer a member of the cluster");
         }
         let read_status = || node.status(&Targets::named(id)).read();
-        let status = wait(self.timeout, read_status, |it| it.ready || is_set_aside(it))
-            .context("the drain has ended, but it is unknown whether the node is ready")?;
+        let is_standby = |it: &Status| it.members.iter().any(|it| it.this && it.standby.is_some());
+        let status = wait(self.timeout, read_status, |it| {
+            it.ready || is_set_aside(it) || is_standby(it)
+        })
+        .context("the drain has ended, but it is unknown whether the node is ready")?;
         let name = &status.node_name;
         if is_set_aside(&status) {
             bail!(
                 "the drain of {name} has ended, but it is slow and set aside; it returns by itself once it recovers. Run magpie ctl alarms for the cause"
             );
         }
-        if !status.ready {
+        if !status.ready && !is_standby(&status) {
             bail!("{name} is not ready: {}", status.not_ready);
         }
         match json {
             true => println!("{:#}", json!({ "undrained": name })),
+            false if is_standby(&status) => {
+                println!("the drain of {name} has ended; it remains a standby")
+            }
             false => println!("{name} accepts clients again"),
         }
         Ok(())

@@ -16,6 +16,7 @@ pub(super) fn shown_state(member: &Node) -> &str {
         ("up", _) if member.slow.is_some() => "slow",
         ("up", false) => "unreachable",
         ("up", true) if member.draining => "draining",
+        ("up", true) if member.standby.is_some() => "standby",
         (state, _) => state,
     }
 }

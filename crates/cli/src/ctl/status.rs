@@ -1,7 +1,7 @@
 //! `ctl status`.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use magpie_admin::api::status::Status;
 use magpie_admin_client::NodeHttp;
@@ -36,6 +36,13 @@ fn text(status: &Status) -> String {
     let state = match (status.ready, status.draining) {
         (_, true) => "draining".to_owned(),
         (true, _) => "ready".to_owned(),
+        _ if status
+            .members
+            .iter()
+            .any(|it| it.this && it.standby.is_some()) =>
+        {
+            "standby".to_owned()
+        }
         (false, _) => format!("not ready: {}", status.not_ready),
     };
     let count = |state| {
@@ -43,12 +50,19 @@ fn text(status: &Status) -> String {
         members.filter(|it| shown_state(it) == state).count()
     };
     let up = count("up");
-    let others = ["slow", "set aside", "draining", "unreachable", "down"]
-        .map(|state| match count(state) {
-            0 => String::new(),
-            count => format!(", {count} {state}"),
-        })
-        .concat();
+    let others = [
+        "standby",
+        "slow",
+        "set aside",
+        "draining",
+        "unreachable",
+        "down",
+    ]
+    .map(|state| match count(state) {
+        0 => String::new(),
+        count => format!(", {count} {state}"),
+    })
+    .concat();
     let cluster = status.cluster_id.as_deref().unwrap_or("not formed yet");
     let mut text = format!(
         "node     {} ({}), magpie {}, up {}\nstate    {state}\ncluster  {cluster}: {} nodes up{others}\n\
@@ -67,9 +81,41 @@ fn text(status: &Status) -> String {
         text += &format!("memory   {memory}\n");
     }
     text += &margin(status);
+    text += &standbys(status);
     text += &alarms(status);
     if !status.groups.is_empty() {
         text += &format!("\n{}", groups_table(status));
+    }
+    text
+}
+
+/// The line about each standby. After a disaster its lag keeps growing, so the line also has a time.
+fn standbys(status: &Status) -> String {
+    let mut text = String::new();
+    for member in &status.members {
+        let Some(standby) = &member.standby else {
+            continue;
+        };
+        let lag = standby.lag_ms.map(Duration::from_millis);
+        let as_of = lag.and_then(|it| SystemTime::now().checked_sub(it));
+        text += &match lag.zip(as_of.filter(|it| *it >= UNIX_EPOCH)) {
+            Some((lag, as_of)) => format!(
+                "standby  {}: lag {:.1} s, complete as of {}\n",
+                member.name,
+                lag.as_secs_f64(),
+                humantime::format_rfc3339_seconds(as_of)
+            ),
+            None => format!(
+                "standby  {}: lag unknown, not complete since its start\n",
+                member.name
+            ),
+        };
+        if standby.behind {
+            text += &format!(
+                "alarm    {} is behind: run magpie ctl alarms\n",
+                member.name
+            );
+        }
     }
     text
 }

@@ -14,11 +14,12 @@ use super::{template, tools};
 /// The files with the secrets that all nodes share.
 pub(super) const SECRETS: [&str; 2] = ["cluster-secret", "api-token"];
 /// The settings that differ between nodes.
-const INDIVIDUAL: [&str; 5] = [
+const INDIVIDUAL: [&str; 6] = [
     "node_name",
     "cluster_advertise",
     "seeds",
     "zone",
+    "standby",
     "cluster_id",
 ];
 

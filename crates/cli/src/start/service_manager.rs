@@ -28,7 +28,8 @@ impl ServiceManager {
     }
 
     /// Keeps the line in `systemctl status` current, and reports the end of the start, for which dependent units wait.
-    pub(super) async fn report(self, node: Handle) {
+    /// A standby never listens for clients, and so has started once its data directory is open.
+    pub(super) async fn report(self, node: Handle, is_standby: bool) {
         let status_line = async {
             let mut status = node.status();
             while status.changed().await.is_ok() {
@@ -39,7 +40,9 @@ impl ServiceManager {
             // Opening the data directory may take any time, and does not count.
             let mut status = node.status();
             drop(status.wait_for(|it| *it != Status::Starting).await);
-            tokio::time::sleep(START_TIMEOUT).await;
+            if !is_standby {
+                tokio::time::sleep(START_TIMEOUT).await;
+            }
         };
         let started = async {
             tokio::select! {

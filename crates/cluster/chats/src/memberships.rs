@@ -32,6 +32,7 @@ use magpie_delivery::sessions::Sessions;
 use magpie_delivery::sessions::outbox::OutboxProgress;
 use magpie_partitions::{Error, Event, Exception, Partitions};
 use magpie_state::control::ControlCommand;
+use magpie_state::partition::Rejection;
 use magpie_state::{
     ClientId, DirectoryRecord, Epoch, FilterHash, MembershipChange, MembershipRequest,
     MembershipStart, PartitionId, Position, Record, TopicMembership, TopicMembershipRecord,
@@ -62,6 +63,8 @@ pub enum MembershipOutcome {
     ClusterLimit,
     /// Refused by the ceiling of memory.
     MemoryFull,
+    /// Refused because the disks are short of space.
+    DiskFull,
 }
 
 /// Topic memberships, which subscribe all sessions of a user to a Topic Filter and permit them to read it, and their markers.
@@ -216,10 +219,10 @@ impl TopicMemberships {
                 "the client's partition has no leader",
                 "the client's partition did not answer",
             )?;
+            committed.check_growth()?;
             match committed.place(0) {
                 Ok(_) => Ok(true),
                 Err(Exception::Conflicting) => Ok(false),
-                Err(Exception::Rejected(_)) => Err(Error::Full("memory_max")),
                 Err(_) => Err(Error::Unknown("a newer connection of the client took over")),
             }
         })
@@ -354,6 +357,7 @@ impl TopicMemberships {
                     None => MembershipOutcome::Changed,
                     Some(Exception::Repeated(_)) => MembershipOutcome::Unchanged,
                     Some(Exception::Refused) => MembershipOutcome::UserLimit,
+                    Some(Exception::Rejected(Rejection::DiskFull)) => MembershipOutcome::DiskFull,
                     Some(Exception::Rejected(_)) => MembershipOutcome::MemoryFull,
                     Some(Exception::Full) => MembershipOutcome::ClusterLimit,
                     Some(Exception::Conflicting) => {

@@ -49,17 +49,17 @@ pub use magpie_control::{
     NodeLoad, Rebuild, Removal, Standing, StoredIdentity, history_dir,
 };
 pub use magpie_delivery::{
-    AssignedMessage, AssignmentTail, Fetch, Fetched, Forwarder, Qos0Buffers, Qos0Copies, Queued,
-    Retained, RetainedCapacity, RetainedItem, RetainedPage, RetainedSlot, RetainedWrite, Retry,
-    Sessions, Shares, Subscriptions, Tail, TailBatch, TailLost, Tailed,
+    AssignedMessage, AssignmentTail, Fetch, Fetched, Forwarder, OpenWill, Qos0Buffers, Qos0Copies,
+    Queued, Retained, RetainedCapacity, RetainedItem, RetainedPage, RetainedSlot, RetainedWrite,
+    Retry, Sessions, Shares, Subscriptions, Tail, TailBatch, TailLost, Tailed,
 };
 pub use magpie_partitions::{
     ActivityKind, Attach, Attached, BrokenLink, CONTROL, ChatActivity, Clock, ClusterSettings,
     Committed, Config, ConfigError, ConsistencyCheck, Detach, Direct, DirectOutcome, Error, Event,
     Events, Exception, Fatal, ForeignId, ForeignSeed, GroupStatus, Handover, LogStatus, Margin,
     MarkerChange, MemberStatus, PartitionContents, Readiness, RetentionRule, SecretMatch,
-    SecretRefusals, ShareMember, ShareTarget, StartError, Status, Submission, Submitted,
-    TopicRoutes, Upgrade, UpgradeBlocker, Watch, ZoneStatus, group_of,
+    SecretRefusals, ShareMember, ShareTarget, StandbyStatus, StartError, Status, Submission,
+    Submitted, TopicRoutes, Upgrade, UpgradeBlocker, Watch, ZoneStatus, group_of,
 };
 pub use magpie_rpc::TlsFiles;
 pub use magpie_state::control::{Obstacle, SettingValues, SharedSettings, Unplaced};

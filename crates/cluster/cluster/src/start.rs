@@ -368,7 +368,7 @@ fn form(cluster: &Features, settings: &Settings) {
     }
     partitions.form(control.format().clone(), cluster.fatal.clone());
     cluster.subscriptions.form(&cluster.control_plane);
-    cluster.retained.form(&cluster.disk);
+    cluster.retained.form(&cluster.disk, &cluster.health);
     cluster.qos0.form();
     cluster.shares.form();
     let wills = Wills {

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use magpie_partitions::Config;
 use magpie_partitions::replica_task::Partition;
 use magpie_state::PartitionId;
 use magpie_state::control::{ControlCommand, ControlState, MemoryOffer};
@@ -78,11 +77,13 @@ impl Budget {
         }
     }
 
-    /// The names of the members that offer less than their limit allows, whether they are up or not.
+    /// The names of the members that are up, and offer less than their limit allows.
     pub fn lowered_offers(&self) -> Vec<String> {
         self.control.state(|state| {
             let members = state.members().iter();
-            let lowered = members.filter(|(id, _)| state.budget(**id).is_some_and(is_lowered));
+            let up = members.filter(|(id, _)| state.is_up(**id));
+            let lowered =
+                up.filter(|(id, _)| state.budget(**id).is_some_and(MemoryOffer::is_lowered));
             lowered.map(|(_, member)| member.name.clone()).collect()
         })
     }
@@ -296,7 +297,7 @@ impl Budget {
         let offers = offers.get_or_insert_with(|| {
             let has_same_limit =
                 |it: &MemoryOffer| Some(it.limit_bytes) == self.node.config.memory_max;
-            let lowered = stored.filter(|it| is_lowered(*it) && has_same_limit(it));
+            let lowered = stored.filter(|it| it.is_lowered() && has_same_limit(it));
             Offers {
                 whole: stored,
                 backstop: Backstop::resume(lowered.map(|it| it.bytes)),
@@ -319,9 +320,4 @@ impl Budget {
             .execute(ControlCommand::SetBudget { node, offer })
             .await;
     }
-}
-
-/// Whether the backstop has lowered an offer below the usual budget of its limit.
-fn is_lowered(offer: MemoryOffer) -> bool {
-    offer.bytes < Config::memory_budget_for(offer.limit_bytes)
 }

@@ -41,6 +41,7 @@ const RENEWALS_PER_LEASE: u32 = 5;
 const READY_LOOK_EVERY: Duration = Duration::from_millis(200);
 
 pub(crate) const DRAINING: &str = "the node is draining";
+const STANDBY: &str = "the node is a standby";
 /// The beginning of every reason that a lost majority can cause.
 const NO_QUORUM: &str = "no quorum";
 /// After so many times `down_after` without a quorum, the reason names the runbook.
@@ -207,7 +208,7 @@ impl Health {
             has_synced: Arc::default(),
             lease: Lease::new(),
             renewed: watch::Sender::default(),
-            is_out: watch::Sender::default(),
+            is_out: watch::Sender::new(access.node.config.is_standby),
             settings_objection: Arc::default(),
         }
     }
@@ -226,12 +227,12 @@ impl Health {
                 &mut outage,
                 std::mem::replace(&mut looked, Instant::now()).elapsed(),
             );
-            let has_quorum = |group| {
-                self.node.is_confirmed(group)
-                    || self.members.is_electing(group)
-                    || self.node.leaders.outages.contains_group(group)
+            let mut now = match self.node.config.is_standby {
+                true => Readiness::NotReady(STANDBY.into()),
+                false => readiness(
+                    &self.facts(&|| self.members.missing_names(), &|it| self.has_quorum(it)),
+                ),
             };
-            let mut now = readiness(&self.facts(&|| self.members.missing_names(), &has_quorum));
             match &mut now {
                 Readiness::NotReady(why) if why.starts_with(NO_QUORUM) => {
                     let since = quorum_lost_at.get_or_insert_with(Instant::now);
@@ -243,8 +244,8 @@ impl Health {
                 _ => quorum_lost_at = None,
             }
             let pause = match now {
-                Readiness::Ready => READY_LOOK_EVERY.min(self.node.config.heartbeat),
-                Readiness::NotReady(_) => self.look_every(),
+                Readiness::NotReady(_) if !self.node.config.is_standby => self.look_every(),
+                _ => READY_LOOK_EVERY.min(self.node.config.heartbeat),
             };
             self.set_readiness(now);
             let is_lasting = outage.is_lasting(&self.node.config);
@@ -325,6 +326,25 @@ impl Health {
     /// Whether this node may accept clients.
     pub fn readiness(&self) -> watch::Receiver<Readiness> {
         self.readiness.subscribe()
+    }
+
+    /// The readiness that a standby would have if it served clients; `None` on any other node.
+    pub fn standby_readiness(&self) -> Option<Readiness> {
+        self.node.config.is_standby.then(|| {
+            let missing = || self.members.missing_names();
+            let has_quorum = |group| self.has_quorum(group);
+            readiness(&Facts {
+                is_draining: false,
+                has_lease: true,
+                ..self.facts(&missing, &has_quorum)
+            })
+        })
+    }
+
+    fn has_quorum(&self, group: GroupId) -> bool {
+        self.node.is_confirmed(group)
+            || self.members.is_electing(group)
+            || self.node.leaders.outages.contains_group(group)
     }
 
     /// Collects the current inputs of the readiness decision.

@@ -50,6 +50,7 @@ mod placement;
 mod plane;
 mod proto;
 mod slowness;
+mod standby;
 mod status;
 mod this_node;
 mod throttled_log;

@@ -34,6 +34,7 @@ use magpie_rpc::CallStreams;
 use magpie_state::control::{Member, Slowness};
 use magpie_state::{NodeId, NodeIncarnation, PartitionId};
 use magpie_task::OpaqueArc;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::holdings::OwnHoldings;
@@ -41,6 +42,7 @@ use self::peers::Peers;
 use self::probes::Measured;
 use crate::group::ControlGroup;
 use crate::proto::PingRequest;
+use crate::standby::Completeness;
 use crate::this_node::ThisNode;
 
 /// This node's knowledge of the other members. Unlike the control state, it needs no quorum to change. Cheap to clone.
@@ -52,6 +54,8 @@ pub struct Members {
     pub(crate) pings: OpaqueArc<CallStreams<PingRequest>>,
     pub(crate) measured: Arc<Measured>,
     pub(crate) holdings: Arc<OwnHoldings>,
+    /// Used only if this node is a standby.
+    pub(crate) completeness: Arc<Mutex<Completeness>>,
 }
 
 impl Members {
@@ -63,6 +67,7 @@ impl Members {
             pings: OpaqueArc::default(),
             measured: Arc::default(),
             holdings: Arc::default(),
+            completeness: Arc::default(),
         }
     }
 
@@ -154,9 +159,15 @@ impl Members {
         leader.into_iter().chain(others).collect()
     }
 
-    /// Moves a slow member to the end of a list of sources, and keeps the order of the others.
+    /// Sorts a list of sources by their [distance](Self::distance), and otherwise keeps its order.
     pub fn put_slow_last(&self, nodes: &mut [NodeId]) {
-        nodes.sort_by_cached_key(|node| self.slowness(*node).is_some());
+        nodes.sort_by_cached_key(|node| self.distance(*node));
+    }
+
+    /// Ranks a member as a source of data: a slow one comes late, and a standby at another site last.
+    pub fn distance(&self, node: NodeId) -> impl Ord + Copy + use<> {
+        let is_far = node != self.node.id() && self.is_standby(node);
+        (is_far, self.slowness(node).is_some())
     }
 
     /// The members that are set aside or withdrawn, and so deliver nothing.

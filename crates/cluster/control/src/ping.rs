@@ -61,7 +61,7 @@ impl Pinger {
             }
             let usual = self.node.config.heartbeat * 2;
             let is_ready = *self.health.readiness.borrow() == Readiness::Ready;
-            let pause = if is_ready {
+            let pause = if is_ready || self.node.config.is_standby {
                 usual
             } else {
                 usual.min(NOT_READY_PING_EVERY)
@@ -201,6 +201,7 @@ impl Pinger {
             capacity: reply.capacity.as_ref().map(holdings::decode),
             is_scrub_due: reply.is_scrub_due,
             is_disk_short: reply.is_disk_short,
+            standby: reply.standby.clone(),
             former: None,
         }
     }
@@ -262,6 +263,7 @@ impl Pinger {
             // This is read after the replicas, because it is set before one of them stops.
             is_scrub_due: self.members.holdings.is_scrub_due(),
             is_disk_short: self.health.disk.is_short(),
+            standby: self.members.standby_report(),
         }
     }
 }

@@ -38,6 +38,7 @@ use crate::placement::partition_leader::PartitionLeader;
 use crate::placement::removal::Removal;
 use crate::placement::replicas::{FeedOf, Replicas};
 use crate::slowness::Watchdog;
+use crate::standby::Standby;
 use crate::this_node::ThisNode;
 use crate::time::Timekeeper;
 
@@ -212,7 +213,7 @@ impl ControlPlane {
             formats: self.formats.clone(),
         };
         spawn(control_leader.lead_control());
-        let partition_leader = PartitionLeader::new(&self.checker, &self.budget);
+        let partition_leader = PartitionLeader::new(&self.checker, &self.budget, &self.disk);
         node.groups.lead(
             &node.stop,
             partition_leader,
@@ -244,6 +245,13 @@ impl ControlPlane {
         spawn(prober.run());
         self.spawn_until_stop(Watchdog::new(&self.health).run());
         spawn(self.disk.clone().compare_with_disk());
+        if self.node.config.is_standby {
+            let standby = Standby {
+                health: self.health.clone(),
+                partitions: self.checker.partitions.clone(),
+            };
+            self.spawn_until_stop(standby.run());
+        }
     }
 
     fn spawn_until_stop(&self, task: impl Future<Output = ()> + Send + 'static) {

@@ -135,9 +135,17 @@ impl Watchdog {
         {
             rate_by_latest(node, &mut reports);
         }
+        // A standby's long links would hide a slow one. Two nodes need it as their witness.
+        let is_near = |node| !self.members.is_standby(node);
+        let mut members = all.iter().filter(|it| is_near(it.node)).count();
+        if members >= NODES_MIN {
+            reports.retain(|it| is_near(it.node));
+        } else {
+            members = all.len();
+        }
         let found = match self.aside {
-            Some(aside) => slow_node_beside(aside.id.node, &reports, all.len()),
-            None => slow_node(&reports, all.len()),
+            Some(aside) => slow_node_beside(aside.id.node, &reports, members),
+            None => slow_node(&reports, members),
         };
         let before = std::mem::replace(&mut self.suspect, found.map(|(node, _)| node));
         let verdict = found.filter(|_| before == self.suspect);
@@ -306,7 +314,7 @@ impl Watchdog {
 
     fn will_serve(&self, id: NodeIncarnation, age: Duration) -> bool {
         if id == self.node.local() {
-            !self.health.is_draining() || self.health.is_returning()
+            !self.health.is_draining() || self.health.is_returning() || self.node.config.is_standby
         } else {
             !self.control.has_ended(id) && self.members.peers.will_serve(id.node, age)
         }

@@ -1,5 +1,6 @@
 //! The fixed facts and handles of this node that all parts of the control plane need, and the ways in which its incarnation can end.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use magpie_partitions::interface::status::fatal_switch::FatalSwitch;
 use magpie_partitions::leaders::Leaders;
 use magpie_partitions::{Calls, Config, Fatal};
 use magpie_raft::GroupId;
-use magpie_rpc::{Channels, Guard, Identity};
+use magpie_rpc::{Call, CallError, Channels, Guard, Identity};
 use magpie_state::control::{Member, MemberState};
 use magpie_state::{NodeId, NodeIncarnation, Version};
 use tokio::time::Instant;
@@ -35,6 +36,11 @@ pub(crate) struct ThisNode {
 }
 
 impl ThisNode {
+    /// Logs why a call on a channel has failed, for a caller that only retries.
+    pub(crate) fn log_failure<C: Call>(&self, to: &dyn Display, cause: &CallError) {
+        self.channels.log_failure(C::METHOD.path, to, cause);
+    }
+
     pub(crate) fn id(&self) -> NodeId {
         self.identity.node
     }

@@ -1,19 +1,21 @@
 //! Retained messages, which are stored in the state of their topic's partition.
 //!
-//! `read` finds them for a subscription, `write_behind` commits those of QoS 0 after their delivery, and `expiry` deletes expired
-//! ones. Sending them to a client is left to the inbox.
+//! `read` finds them for a subscription, `write_behind` commits those of QoS 0 after their delivery, `parked` keeps those during an
+//! outage, and `expiry` deletes expired ones. Sending them to a client is left to the inbox.
 
 mod expiry;
 mod operator;
+mod parked;
 pub(crate) mod read;
 pub(crate) mod settle_calls;
+pub(crate) mod write;
 pub(crate) mod write_behind;
 
 use std::sync::{Arc, OnceLock};
 
 use futures::future::{BoxFuture, join_all};
 use magpie_codec::{TopicFilter, TopicName};
-use magpie_control::{ControlPlane, Disk, Members};
+use magpie_control::{ControlPlane, Disk, Health, Members};
 use magpie_partitions::query::topic_filters;
 use magpie_partitions::{Error, HybridClock, Partitions};
 use magpie_state::{PartitionId, partitions_of_any};
@@ -21,7 +23,8 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use crate::direct::link::retained_flush::RetainedFlush;
-use crate::retained::write_behind::{RetainedCapacity, RetainedSlot, RetainedWrite};
+use crate::retained::write::RetainedWrite;
+use crate::retained::write_behind::{RetainedCapacity, RetainedSlot};
 use crate::{RetainedPage, proto};
 use settle_calls::SettleCalls;
 use write_behind::WriteBehind;
@@ -50,9 +53,9 @@ impl Retained {
     }
 
     /// Starts the background writes and the expiry, once the cluster has formed.
-    pub fn form(&self, disk: &Disk) {
+    pub fn form(&self, disk: &Disk, health: &Health) {
         let partitions = &self.partitions;
-        let write_behind = |it| WriteBehind::new(partitions, it, disk.clone());
+        let write_behind = |it| WriteBehind::new(partitions, it, disk.clone(), health.clone());
         self.newest
             .get_or_init(|| partitions.all().map(write_behind).collect());
         partitions

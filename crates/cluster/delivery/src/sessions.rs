@@ -255,7 +255,7 @@ impl Sessions {
             "the client's partition has no leader",
             "the client's partition did not answer",
         )?;
-        committed.check_memory()?;
+        committed.check_growth()?;
         Ok(committed.is_whole())
     }
 

@@ -94,7 +94,7 @@ impl Shares {
             let mut outcome = Ok(());
             for done in futures::future::join_all(joined).await {
                 match done? {
-                    Submitted::Committed(committed) => committed.check_memory()?,
+                    Submitted::Committed(committed) => committed.check_growth()?,
                     Submitted::Unavailable(partition) => {
                         outcome = Err(Error::Unavailable(partition))
                     }

@@ -15,6 +15,7 @@ use magpie_clock::Clock;
 use magpie_config::Section as _;
 use magpie_failpoint::Size;
 use magpie_rpc::{NodeTls, TlsError, TlsFiles};
+use magpie_state::control::MemoryOffer;
 use magpie_state::control::{Settings, Zones};
 use magpie_state::partition::PartitionLimits;
 use magpie_state::{ClusterId, MembershipLimits, Version};
@@ -25,8 +26,6 @@ use settings::{ClusterSettings, WILL_WAIT};
 const RETENTION_RULES_MAX: usize = 64;
 /// Bounds the work of a subscription, whose filter is compared with every cover.
 const ROUTE_COVERS_MAX: usize = 64;
-/// The memory that a node needs besides its replicated state: caches, buffers and the log's index.
-const BASE_MEMORY_BYTES: u64 = 256 << 20;
 /// Lets the simulation reach the ceiling with a few messages.
 const FIXED_BUDGET: Size<Option<u64>> = Size::new(None, "memory budget", Some(256 << 10));
 
@@ -39,6 +38,8 @@ pub struct Config {
     pub node_name: String,
     /// The node's rack or availability zone.
     pub zone: Option<String>,
+    /// Whether the node holds every partition, and serves no client.
+    pub is_standby: bool,
     /// Identifies this build. The consistency check compares only replicas on the same build.
     pub build: String,
     /// `ADDR:PORT` of the gRPC listener for other nodes.
@@ -126,6 +127,7 @@ impl Default for Config {
             data_dir: PathBuf::from("./data"),
             node_name: String::from("magpie"),
             zone: None,
+            is_standby: false,
             build: String::new(),
             cluster_listen: String::from("127.0.0.1:7883"),
             cluster_advertise: String::from("127.0.0.1:7883"),
@@ -186,18 +188,8 @@ impl Config {
     /// only the backstop follows the measured use. The rest is for the reserves, connections,
     /// snapshots and restarts.
     pub fn memory_budget(&self) -> Option<u64> {
-        let of_limit = || self.memory_max.map(Self::memory_budget_for);
+        let of_limit = || self.memory_max.map(MemoryOffer::budget_for);
         FIXED_BUDGET.get().or_else(of_limit)
-    }
-
-    /// The [budget](Self::memory_budget) of a node with this memory limit.
-    pub fn memory_budget_for(limit: u64) -> u64 {
-        (limit.saturating_sub(BASE_MEMORY_BYTES) / 4 * 3).max(limit / 4)
-    }
-
-    /// The lowest memory limit that gives this [budget](Self::memory_budget).
-    pub fn memory_limit_for(budget: u64) -> u64 {
-        (BASE_MEMORY_BYTES + budget.div_ceil(3) * 4).min(budget * 4)
     }
 
     /// The limits of one partition in a cluster with `partitions` partitions, without its share of memory and its weights.

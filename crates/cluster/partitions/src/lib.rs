@@ -45,8 +45,8 @@ pub use interface::publish::{
 };
 pub use interface::status::{
     BrokenLink, ConsistencyCheck, Fatal, ForeignSeed, GroupStatus, LogStatus, Margin, MemberStatus,
-    PartitionContents, ReplicaMemory, SecretMatch, SecretRefusals, StartError, Status, Upgrade,
-    UpgradeBlocker, ZoneStatus,
+    PartitionContents, ReplicaMemory, SecretMatch, SecretRefusals, StandbyStatus, StartError,
+    Status, Upgrade, UpgradeBlocker, ZoneStatus,
 };
 pub use interface::subscribe::{ShareMember, Watch};
 pub use magpie_clock::{Clock, DueTime, Earlier, HybridClock, Later};

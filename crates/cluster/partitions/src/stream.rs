@@ -367,6 +367,7 @@ const fn limit_of(exception: Exception) -> Option<&'static str> {
         Exception::Rejected(Rejection::ErasuresFull) => "deletes",
         Exception::Rejected(Rejection::HistoryQuota) => "history_quota",
         Exception::Rejected(Rejection::MemoryFull | Rejection::IndexFull) => "memory",
+        Exception::Rejected(Rejection::DiskFull) => "disk_full",
         Exception::Rejected(Rejection::ScheduleFull | Rejection::UserScheduleFull) => "delayed",
         _ => return None,
     })

@@ -46,6 +46,8 @@ struct Lane {
     source: Source,
     /// Whether it must not read, because its partition is unavailable.
     is_parked: bool,
+    /// The highest message that is done.
+    finished: Position,
     /// The handed-over messages above the floor, in ascending order. `true` marks one that is done, but that the floor has not reached yet.
     pending: VecDeque<(Position, bool)>,
 }
@@ -113,6 +115,7 @@ impl Lanes {
                 Lane::unread(cursor.partition, cursor.floor)
             });
             lane.pending = cursor.done.iter().map(|done| (*done, true)).collect();
+            lane.finished = cursor.done.last().copied().unwrap_or(cursor.floor);
         }
         for (partition, floor) in since {
             self.lane_or_insert(partition, || Lane::unread(partition, floor));
@@ -354,6 +357,7 @@ impl Lanes {
             let was_ahead = lane.is_blocked(ahead_max);
             if let Ok(at) = lane.pending.binary_search_by_key(&position, |(it, _)| *it) {
                 lane.pending[at].1 = true;
+                lane.finished = lane.finished.max(position);
             }
             lane.trim();
             was_ahead && lane.must_read(ahead_max)
@@ -370,7 +374,14 @@ impl Lanes {
     }
 
     /// The session's progress. `passed` gives the position up to which each tail has offered every message, and must be sampled beforehand.
-    pub(crate) fn cursors(&self, passed: impl Fn(PartitionId) -> Position) -> Vec<Cursor> {
+    ///
+    /// `has_lease` is asked last. A node without a lease may have missed a new subscription, and passed over its messages. It delivered only while
+    /// it had one, so the floors are then lowered to the last message that is done.
+    pub(crate) fn cursors(
+        &self,
+        passed: impl Fn(PartitionId) -> Position,
+        has_lease: impl Fn() -> bool,
+    ) -> Vec<Cursor> {
         debug_assert!(self.is_persistent, "other lanes do not track what is done");
         let cursor = |lane: &Lane| {
             let first_open = lane.pending.iter().find(|(_, is_done)| !is_done);
@@ -394,7 +405,13 @@ impl Lanes {
                 done: done.map(|(position, _)| *position).collect(),
             }
         };
-        self.lanes.iter().map(cursor).collect()
+        let mut cursors = Vec::from_iter(self.lanes.iter().map(cursor));
+        if !has_lease() {
+            for (cursor, lane) in cursors.iter_mut().zip(&self.lanes) {
+                cursor.floor = cursor.floor.min(lane.finished);
+            }
+        }
+        cursors
     }
 
     /// Frees unused capacity.
@@ -436,6 +453,7 @@ impl Lane {
             handed,
             source: Source::Live,
             is_parked: false,
+            finished: Position::START,
             pending: VecDeque::new(),
         }
     }
@@ -449,6 +467,7 @@ impl Lane {
                 is_read: false,
             },
             is_parked: false,
+            finished: Position::START,
             pending: VecDeque::new(),
         }
     }

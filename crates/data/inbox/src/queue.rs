@@ -245,9 +245,14 @@ impl Queue {
     }
 
     /// The progress of a persistent session; `None` for any other. `passed` gives the position up to which each tail has offered every message.
-    pub fn cursors(&self, passed: impl Fn(PartitionId) -> Position) -> Option<Vec<Cursor>> {
+    /// Unless the node `has_lease` afterwards, only the client's acknowledgements count as progress.
+    pub fn cursors(
+        &self,
+        passed: impl Fn(PartitionId) -> Position,
+        has_lease: impl Fn() -> bool,
+    ) -> Option<Vec<Cursor>> {
         let lanes = self.lanes.as_ref().filter(|lanes| lanes.is_persistent())?;
-        Some(lanes.cursors(passed))
+        Some(lanes.cursors(passed, has_lease))
     }
 
     /// Ends a shared subscription. Returns the QoS 2 assignments that the group must not give to another member, or `None` if this connection has

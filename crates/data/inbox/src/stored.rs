@@ -120,19 +120,20 @@ impl Inbox {
         Session::restore(stored.session_expiry_s, subscriptions, restored)
     }
 
-    /// Empties the queue when the connection ends. Returns the progress to store if the session is persistent. `passed` gives the position up to
-    /// which each tail has offered every message.
+    /// Empties the queue when the connection ends. Returns the progress to store if the session is persistent. `passed` and `has_lease` are those of
+    /// [`Queue::cursors`](crate::Queue::cursors).
     pub fn close(
         &mut self,
         queue: &impl QueueLock,
         session: Option<&Session>,
         passed: impl Fn(PartitionId) -> Position,
+        has_lease: impl Fn() -> bool,
     ) -> Option<SessionProgress> {
         let (cursors, shared) = queue.with_queue(|queue| {
             self.exchange(queue, false);
             queue.stop();
             (queue.deliveries, queue.held) = (VecDeque::new(), Weight::default());
-            let cursors = queue.cursors(passed);
+            let cursors = queue.cursors(passed, has_lease);
             queue.lanes = None;
             Some((cursors?, queue.unsettled_shared()))
         })?;

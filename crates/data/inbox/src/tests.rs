@@ -308,9 +308,12 @@ impl World {
     fn close(&mut self) -> SessionProgress {
         let mut inbox = std::mem::take(&mut self.inbox);
         inbox
-            .close(&self.queue, Some(&self.session()), |_| {
-                Position::end_of(self.passed)
-            })
+            .close(
+                &self.queue,
+                Some(&self.session()),
+                |_| Position::end_of(self.passed),
+                || true,
+            )
             .unwrap()
     }
 
@@ -319,7 +322,7 @@ impl World {
         let cursors = self
             .queue
             .get_mut()
-            .cursors(|_| Position::end_of(self.passed))
+            .cursors(|_| Position::end_of(self.passed), || true)
             .unwrap();
         self.restore(SessionProgress {
             cursors,

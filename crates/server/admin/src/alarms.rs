@@ -133,7 +133,16 @@ pub(crate) fn of_node(
             raise(Kind::NodeDraining, Severity::Warning, what);
         }
         Readiness::NotReady(why) => {
-            let what = format!("accepts no clients: {why}");
+            let is_standby = status
+                .members
+                .iter()
+                .any(|it| it.this && it.standby.is_some());
+            let effect = if is_standby {
+                "is a standby that is not working"
+            } else {
+                "accepts no clients"
+            };
+            let what = format!("{effect}: {why}");
             raise(Kind::NodeNotReady, Severity::Critical, &what);
         }
         Readiness::Ready => {}
@@ -146,7 +155,7 @@ pub(crate) fn of_node(
         raise(Kind::SplitCluster, Severity::Critical, &what);
     }
     if status.log.space != "ok" {
-        let what = "The free disk space is below the reserve in magpie_disk_reserved_bytes, which grows with the stored data, so QoS 1 and 2 messages are refused: enlarge the disk, or delete other files, retained messages or sessions";
+        let what = "The free disk space is below the reserve in magpie_disk_reserved_bytes, which grows with the stored data, so QoS 1 and 2 messages and new persistent sessions are refused: enlarge the disk, or delete other files, retained messages or sessions";
         raise(Kind::DiskFull, Severity::Critical, what);
     }
     let behind = status.groups.iter().map(|group| {
@@ -266,6 +275,7 @@ fn of_cluster(status: &Status, healing: &Healing) -> Vec<Alarm> {
             ));
         }
     }
+    alarms.extend(status.members.iter().filter_map(nodes::of_standby));
     alarms.extend(outages::of_partitions(status));
     let is_marked = |group: &GroupStatus| {
         status
@@ -320,6 +330,7 @@ mod tests {
             relay: None,
             broken_link: None,
             draining: false,
+            standby: None,
             slow: None,
             slowness: None,
             set_aside: false,

@@ -22,7 +22,7 @@ const WITHIN: Duration = Duration::from_secs(1);
 /// It never fails, because operators need the last known state when the quorum is lost. A node that
 /// is not ready does not wait: load balancers use it only in that case.
 pub(crate) async fn catch_up(state: &State) {
-    if state.readiness() == Readiness::Ready
+    if state.fitness() == Readiness::Ready
         && let Ok(cluster) = state.cluster()
     {
         let within = WITHIN + cluster.access.confirmation_latency();

@@ -23,9 +23,9 @@ pub(crate) async fn readyz(State(state): State<SharedState>) -> (StatusCode, Str
     }
 }
 
-/// As [`readyz`], but after a start only once the node counts towards the majorities of its Raft groups.
+/// As [`readyz`], but after a start only once the node counts towards the majorities of its Raft groups. A standby can pass it.
 pub(crate) async fn syncedz(State(state): State<SharedState>) -> (StatusCode, String) {
-    let objection = match state.readiness() {
+    let objection = match state.fitness() {
         Readiness::Ready => state
             .cluster()
             .ok()

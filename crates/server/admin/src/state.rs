@@ -190,6 +190,18 @@ impl State {
         self.drain.is_on() || self.node().is_ok_and(Node::is_draining)
     }
 
+    pub(crate) fn is_standby(&self) -> bool {
+        self.cluster()
+            .is_ok_and(|it| it.members.is_standby(it.node_id()))
+    }
+
+    /// Whether the node does its part: as [`readiness`](Self::readiness), but a standby needs no clients.
+    pub(crate) fn fitness(&self) -> Readiness {
+        let cluster = self.cluster().ok().filter(|_| !self.is_draining());
+        let as_standby = cluster.and_then(|it| it.health.standby_readiness());
+        as_standby.unwrap_or_else(|| self.readiness())
+    }
+
     /// Whether the node accepts clients, and if not, why.
     pub(crate) fn readiness(&self) -> Readiness {
         if self.is_draining() {

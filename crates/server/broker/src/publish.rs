@@ -31,8 +31,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use magpie_cluster::{
-    Cluster, Direct, DirectOutcome, Exception, Qos0Copies, RetainedSlot, RetainedWrite, Retry,
-    Submitted,
+    Cluster, Direct, DirectOutcome, Exception, OpenWill, Qos0Copies, RetainedSlot, RetainedWrite,
+    Retry, Submitted,
 };
 use magpie_codec::{Message, PacketId, QoS, ReasonCode, Text, TopicName};
 use magpie_inbox::SLICE_BYTES_MIN;
@@ -99,6 +99,8 @@ pub(crate) struct Publisher {
     user: Option<Text>,
     /// The topic of the client's Will Message.
     pub(crate) will_topic: Option<TopicName>,
+    /// Present from the first retained QoS 0 message to that topic on.
+    pub(crate) open_will: Option<OpenWill>,
     /// The size of the records that the last burst has submitted.
     pub(crate) submitted_bytes: usize,
     /// Present if the client is a bridge from another cluster.
@@ -198,6 +200,7 @@ impl Publisher {
             awaiting_both: Vec::new(),
             user: None,
             will_topic: None,
+            open_will: None,
             submitted_bytes: 0,
             strict_order: None,
             timer: None,

@@ -251,13 +251,17 @@ async fn start_cluster(
     }
 }
 
-/// Serves clients, except while the node is drained or set aside. Returns only if the listeners cannot be opened for the first time.
+/// Serves clients, unless the node is a standby, drained or set aside. Returns only if the listeners cannot be opened for the first time.
 async fn serve(
     broker: &Broker,
     cluster: &Cluster,
     server: &Server,
     addresses: &watch::Sender<Option<Addresses>>,
 ) -> Error {
+    if cluster.health.standby_readiness().is_some() {
+        // The control plane keeps it withdrawn.
+        return std::future::pending().await;
+    }
     loop {
         tokio::select! {
             biased;

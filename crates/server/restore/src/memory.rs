@@ -6,8 +6,8 @@
 use std::collections::HashSet;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
-use magpie_partitions::Config;
 use magpie_partitions::index::{MESSAGE_BYTES, topic_memory};
+use magpie_state::control::MemoryOffer;
 use magpie_state::partition::{MemoryWeights, PartitionState};
 use magpie_state::{Archived, Row, StateMachine as _};
 
@@ -37,7 +37,7 @@ impl MemoryNeed {
 
     /// The memory limit below which the first node refuses growth while it has all partitions.
     pub fn unrestricted_bytes(self) -> u64 {
-        Config::memory_limit_for(self.data_bytes)
+        MemoryOffer::limit_for(self.data_bytes)
     }
 
     pub(crate) const fn of_control(data_bytes: u64) -> Self {

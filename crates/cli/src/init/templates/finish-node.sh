@@ -37,7 +37,10 @@ compare_token() {
 [ $# = 0 ] || [ "$*" = --backups ] || fail "the only option is --backups"
 [ "$(cat /etc/magpie/installed 2>/dev/null)" = '@HOST@ of the setup @ID@' ] || fail "this machine is not @HOST@. Run $PWD/install first"
 
-within 120 magpie health >/dev/null 2>&1 || fail "@HOST@ has not become ready. Read its log with journalctl -u magpie. $(magpie health 2>&1)"
+# A standby is never ready for clients.
+check=
+! grep -q '^ *standby *= *true' $configuration || check=--synced
+within 120 magpie health $check >/dev/null 2>&1 || fail "@HOST@ has not become ready. Read its log with journalctl -u magpie. $(magpie health $check 2>&1)"
 
 id=$(ctl --json status | grep -o '"cluster_id": *"[0-9a-f]*"' | head -n 1 | cut -d'"' -f4)
 [ -n "$id" ] || fail "magpie ctl status has not reported a cluster id"

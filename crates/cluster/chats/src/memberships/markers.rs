@@ -125,7 +125,7 @@ impl TopicMemberships {
             let records = [Record::TopicMembership(Box::new(record))];
             let partition = partition_of(user, self.partitions.count());
             let committed = commit(self.partitions.stream(partition), &records).await?;
-            committed.check_memory()?;
+            committed.check_growth()?;
             let Outcome { index, exception } = Outcome::of(&committed, 0);
             match exception {
                 Some(Exception::Refused) => return Ok(None),

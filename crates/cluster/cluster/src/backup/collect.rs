@@ -67,10 +67,10 @@ impl Attempt<'_> {
         let here = self.backups.partitions.local.node;
         let mut best = HashMap::new();
         for (node, reply) in self.call_all(|_| Step::List(BackupList {})).await? {
-            let is_slow = self.backups.members.slowness(node).is_some();
+            let distance = self.backups.members.distance(node);
             for replica in reply.replicas {
                 let has_failed = self.failed_nodes.contains(&node);
-                let rank = (has_failed, is_slow, replica.is_leader, node != here, node);
+                let rank = (has_failed, distance, replica.is_leader, node != here, node);
                 let best = best.entry(replica.group).or_insert(rank);
                 *best = rank.min(*best);
             }

@@ -233,6 +233,7 @@ async fn the_newest_retained_message_stays_when_both_wait_for_room() {
             topic: topic.clone(),
             stamp: None,
             record: record(&key, "old", QoS::AtMostOnce),
+            will: None,
         };
         let (done, outcome) = oneshot::channel();
         let new = Submission {

@@ -2,6 +2,7 @@
 //!
 //! A replica cannot refuse what its leader sends. If publishers on other nodes filled the disks of
 //! a majority, the partition could not even commit the deletes that would free them (ADR 95).
+//! Only the state can tell a new session from a resumed one, so the leader commits the shortage for those.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -43,8 +44,12 @@ impl Admission {
 impl Disk {
     /// Whether the disks have space for new messages in this partition.
     pub fn has_space_for(&self, partition: PartitionId) -> bool {
-        let is_short = &self.admission.is_short[usize::from(partition.0)];
-        !self.is_short() && !is_short.load(Ordering::Relaxed)
+        !self.is_short() && !self.is_short_for(partition)
+    }
+
+    /// Whether a partition cannot commit without a replica that is short of space.
+    pub(crate) fn is_short_for(&self, partition: PartitionId) -> bool {
+        self.admission.is_short[usize::from(partition.0)].load(Ordering::Relaxed)
     }
 
     /// Whether a client's records may be submitted. Without space, they must all be

@@ -46,7 +46,7 @@ impl Health {
     }
 
     pub(crate) fn is_draining(&self) -> bool {
-        self.is_draining.load(Ordering::Relaxed)
+        self.is_draining.load(Ordering::Relaxed) || self.node.config.is_standby
     }
 
     pub(crate) fn is_returning(&self) -> bool {

@@ -73,7 +73,9 @@ impl Health {
     /// Whether another member can be relied on while this node is stopped.
     fn stays(&self, node: NodeId) -> bool {
         let age = self.node.config.quorum_lost_after;
-        self.members.is_dependable(node) && !self.members.peers.is_recovering(node, age)
+        let is_standby = self.members.is_standby(node) && self.members.peers.will_serve(node, age);
+        (self.members.is_dependable(node) || is_standby)
+            && !self.members.peers.is_recovering(node, age)
     }
 
     fn majority_objection(&self) -> Option<String> {

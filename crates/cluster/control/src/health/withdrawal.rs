@@ -115,7 +115,7 @@ impl Health {
         self.service().set_aside.is_some() || self.members.peers.has_set_aside_after(applied)
     }
 
-    pub(super) fn service(&self) -> Service {
+    pub(crate) fn service(&self) -> Service {
         self.control.service_of(self.node.local())
     }
 }

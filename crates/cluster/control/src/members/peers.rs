@@ -18,7 +18,7 @@ use super::history_copies::Holes;
 use super::load::Load;
 use super::restarts::Restarts;
 use super::secrets::Comparison;
-use crate::proto::Vitals;
+use crate::proto::{StandbyReport, Vitals};
 
 /// This node's view of the other members. Cheap to clone.
 #[derive(Clone)]
@@ -119,6 +119,8 @@ pub(crate) struct Answer {
     pub(crate) is_scrub_due: bool,
     /// Whether its disk is too full for new messages.
     pub(crate) is_disk_short: bool,
+    /// Present if it is a standby.
+    pub(crate) standby: Option<StandbyReport>,
     /// The previous incarnation, and the time of its last reply. Set by [`Peers::answered`].
     pub(crate) former: Option<(NodeIncarnation, Instant)>,
 }
@@ -315,9 +317,18 @@ impl Peers {
         self.mutual(node, age, |answer| answer.is_draining) == Some(false)
     }
 
-    /// Whether `node` was reachable within the last `age`, and is in service or returning to it.
+    /// Whether `node` was reachable within the last `age`, and is in service, is returning to it, or is a standby.
     pub(crate) fn will_serve(&self, node: NodeId, age: Duration) -> bool {
-        self.mutual(node, age, |it| !it.is_draining || it.is_returning) == Some(true)
+        self.mutual(node, age, |it| {
+            !it.is_draining || it.is_returning || it.standby.is_some()
+        }) == Some(true)
+    }
+
+    /// The last report of `node` and its age, if that node is a standby.
+    pub(crate) fn standby_report(&self, node: NodeId) -> Option<(StandbyReport, Duration)> {
+        self.recent(node, Duration::MAX, |it| {
+            Some((it.standby.clone()?, it.asked.elapsed()))
+        })?
     }
 
     /// Whether `node` answered within the last `age` that it is draining.
@@ -497,6 +508,7 @@ mod tests {
             id: id(counter),
             hosted: HashSet::new(),
             is_draining: false,
+            standby: None,
             is_returning: false,
             load: Load::default(),
             supported_versions: SupportedVersions::default(),

@@ -91,7 +91,14 @@ impl Members {
     /// Load does not raise it, because the time that probes waited for a CPU is left out.
     pub fn idle_commit_time(&self) -> Duration {
         let lag = self.measured.scheduler.lock().least();
-        let serving = self.serving_others();
+        let mut serving = self.serving_others();
+        // Without one of the near nodes, a commit may need the standby.
+        let mut standbys = self.reachable_others();
+        standbys.retain(|it| self.is_standby(*it));
+        let counted = || self.control.state(|it| it.counted_members().count());
+        if !standbys.is_empty() && 1 + serving.len() + standbys.len() < counted() {
+            serving.extend(standbys);
+        }
         let links = self.measured.links.lock();
         let links = links.iter().filter(|(id, _)| serving.contains(&id.node));
         let round_trip = links.map(|(_, link)| link.pings.lock().least()).max();

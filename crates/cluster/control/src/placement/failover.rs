@@ -94,6 +94,10 @@ impl Failover {
         magpie_task::spawn(async move {
             let all = u32::try_from(others.len()).unwrap_or(u32::MAX);
             let mut pause = TURN * u32::try_from(turn).unwrap_or(u32::MAX);
+            if this.node.config.is_standby {
+                // It would have to hand the group over again.
+                pause += this.node.config.election_timeout;
+            }
             let mut term = group.leadership().term;
             for look in 1..=LOOKS {
                 // Repeated, because a message that the leader sent earlier may be processed only now and renew the lease.

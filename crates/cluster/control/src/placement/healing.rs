@@ -208,6 +208,9 @@ impl Members {
                 }
                 continue;
             }
+            observed
+                .standbys
+                .extend(self.is_standby(node).then_some(node));
             // A replica of a silent partition cannot be dropped, and must not block its node.
             let foreign = state.placement().iter().filter(|(partition, placed)| {
                 !placed.contains(&node) && !observed.silent.contains(partition)

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::consistency_check::{self, ConsistencyChecker};
 use super::probation::Probation;
 use crate::budget::Budget;
+use crate::disk::Disk;
 use crate::group::ControlGroup;
 use crate::members::Members;
 use crate::this_node::ThisNode;
@@ -56,6 +57,7 @@ pub(crate) struct PartitionLeader {
     pub(crate) checker: ConsistencyChecker,
     pub(crate) partitions: Partitions,
     pub(crate) budget: Budget,
+    pub(crate) disk: Disk,
     /// Incarnations that every partition is known to refuse.
     pub(crate) refused: Arc<Mutex<BTreeSet<NodeIncarnation>>>,
     /// The incarnation to which this node last handed each partition, and when it may again.
@@ -63,7 +65,7 @@ pub(crate) struct PartitionLeader {
 }
 
 impl PartitionLeader {
-    pub(crate) fn new(checker: &ConsistencyChecker, budget: &Budget) -> Self {
+    pub(crate) fn new(checker: &ConsistencyChecker, budget: &Budget, disk: &Disk) -> Self {
         Self {
             node: checker.node.clone(),
             control: checker.control.clone(),
@@ -71,6 +73,7 @@ impl PartitionLeader {
             partitions: checker.partitions.clone(),
             checker: checker.clone(),
             budget: budget.clone(),
+            disk: disk.clone(),
             refused: Arc::default(),
             handed: Arc::default(),
         }
@@ -149,7 +152,7 @@ impl PartitionLeader {
         let _ = tokio::time::timeout(CHANGE_WITHIN, group.propose(command.encode())).await;
     }
 
-    /// Proposes the configured limits, the share of memory and its weights if the state has different ones.
+    /// Proposes the configured limits, the share of memory, its weights and a shortage of disk space if the state has different ones.
     async fn limit(&self, group: &Partition) {
         let Some((partition, partitions)) = group.with_state(PartitionState::configured) else {
             return;
@@ -157,6 +160,8 @@ impl PartitionLeader {
         let mut limits = self.node.config.limits(partitions);
         limits.memory = self.budget.share_of(partition, group);
         limits.weights = MemoryWeights::to_commit();
+        limits.is_disk_short =
+            self.control.allows(Version::DISK_CEILING) && self.disk.is_short_for(partition);
         if group.with_state(PartitionState::limits) != limits {
             let command = PartitionCommand::SetLimits(limits).encode();
             // The next round retries on failure.

@@ -4,7 +4,8 @@
 //! partition's stream, later messages wait here, each replacing the previous one of its topic. So a topic that is set a thousand times a
 //! second costs one record per commit, not a thousand.
 //!
-//! An answer to such a message can commit before it. The message's stamp then lets the partition ignore it.
+//! An answer to such a message can commit before it. The message's stamp then lets the partition ignore it. A message that the stream has not
+//! proposed is [parked](super::parked), and submitted again.
 //!
 //! A later subscriber on any node must still find these messages. So a SUBSCRIBE asks every node to [settle](WriteBehind::settle) those
 //! that match its filters, and reads retained messages as of the returned index. This costs a publisher nothing, and a SUBSCRIBE one call
@@ -21,21 +22,21 @@ use bytes::Bytes;
 use foldhash::fast::RandomState;
 use futures::FutureExt;
 use magpie_codec::{Message, TopicFilter, TopicName};
-use magpie_control::Disk;
+use magpie_control::{Disk, Health};
 use magpie_metrics::Counter;
-use magpie_partitions::Partitions;
-use magpie_partitions::groups::Groups;
-use magpie_partitions::read_index::ReadIndexes;
-use magpie_partitions::stream::{Records, Stream};
-use magpie_state::{ClientId, EncodedRecords, PartitionId, Publish};
+use magpie_partitions::stream::{OnDone, Records, Stream};
+use magpie_partitions::{Partitions, Submitted};
+use magpie_state::{EncodedRecords, PartitionId, Publish};
+use magpie_task::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use super::parked::Parked;
+use super::write::RetainedWrite;
+
 /// At this size, waiting records are submitted even if others are in flight. Each client's current socket read may exceed it.
 const BYTES_MAX: usize = 256 * 1024;
-/// Bookkeeping overhead that each waiting record adds to the size.
-const RECORD_OVERHEAD_BYTES: usize = 128;
 /// Maximum number of records in a submission.
 const RECORDS_MAX: usize = 4096;
 /// A submission also ends with the record that reaches this size.
@@ -45,22 +46,6 @@ const _: () = assert!(RECORDS_MAX <= magpie_state::RECORDS_PER_BATCH_MAX as usiz
 const SCANNED_MAX: usize = 4096;
 /// With more filters than this, one of them is assumed to match.
 const FILTERS_SCANNED_MAX: usize = 256;
-
-/// A retained QoS 0 message, to be committed in the background.
-#[derive(Debug)]
-pub struct RetainedWrite {
-    /// Client Identifier of its publisher.
-    pub client: ClientId,
-    /// The partition of its topic.
-    pub partition: PartitionId,
-    /// A newer message to the same topic replaces this one while it waits.
-    pub topic: TopicName,
-    /// The stamp in its record, which says which of two messages is newer. Without stamps, the
-    /// message that is queued later is.
-    pub stamp: Option<u64>,
-    /// A retain-only publish record.
-    pub record: EncodedRecords,
-}
 
 /// Resolves when the write-behind queue has capacity again.
 pub type RetainedCapacity = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -91,11 +76,13 @@ pub(crate) struct WriteBehind {
 
 struct RetainedQueue {
     partition: PartitionId,
-    groups: Groups,
+    partitions: Partitions,
     stream: Stream,
-    read_index: ReadIndexes,
     disk: Disk,
+    health: Health,
     table: Mutex<Table>,
+    /// Present while a task waits to submit them again.
+    parked: Mutex<Option<Parked>>,
     /// Notified when the stream has accepted the last submission.
     queued: Notify,
     replaced: Counter,
@@ -103,7 +90,7 @@ struct RetainedQueue {
 
 #[derive(Default)]
 struct Table {
-    waiting: HashMap<TopicName, Waiting, RandomState>,
+    waiting: HashMap<TopicName, RetainedWrite, RandomState>,
     /// The size of `waiting`.
     bytes: usize,
     /// Cancelled when the submission of the records now in `waiting` completes.
@@ -121,9 +108,29 @@ struct Table {
     upto: (u64, u64),
 }
 
-struct Waiting {
-    stamp: Option<u64>,
-    record: EncodedRecords,
+/// Submitted writes. Dropping this parks them, unless they may have been proposed.
+struct Unanswered {
+    queue: WriteBehind,
+    number: u64,
+    writes: Vec<RetainedWrite>,
+}
+
+impl Unanswered {
+    fn into_callback(mut self) -> OnDone {
+        Box::new(move |outcome| {
+            if !matches!(outcome, Submitted::NotProposed | Submitted::Unavailable(_)) {
+                self.writes.clear();
+            }
+            drop(self);
+        })
+    }
+}
+
+impl Drop for Unanswered {
+    fn drop(&mut self) {
+        self.queue.park(std::mem::take(&mut self.writes));
+        self.queue.answered(self.number);
+    }
 }
 
 struct InFlight {
@@ -139,11 +146,7 @@ impl WriteBehind {
             self.submit_held(message);
             return false;
         }
-        let waiting = Waiting {
-            stamp: message.stamp,
-            record: message.record,
-        };
-        if self.shared.table.lock().put(&message.topic, waiting) {
+        if self.shared.table.lock().put(message) {
             self.shared.replaced.increment(1);
         }
         true
@@ -154,15 +157,21 @@ impl WriteBehind {
         self.shared.table.lock().is_queuing
     }
 
-    pub(crate) fn new(partitions: &Partitions, partition: PartitionId, disk: Disk) -> Self {
+    pub(crate) fn new(
+        partitions: &Partitions,
+        partition: PartitionId,
+        disk: Disk,
+        health: Health,
+    ) -> Self {
         Self {
             shared: Arc::new(RetainedQueue {
                 partition,
-                groups: partitions.groups.clone(),
+                partitions: partitions.clone(),
                 stream: partitions.stream(partition).clone(),
-                read_index: partitions.read_indexes(partition).clone(),
                 disk,
+                health,
                 table: Mutex::default(),
+                parked: Mutex::default(),
                 queued: Notify::new(),
                 replaced: magpie_metrics::RETAINED_REPLACED_TOTAL.handle(),
             }),
@@ -175,7 +184,7 @@ impl WriteBehind {
         if !table.is_due(at_once) {
             return;
         }
-        let (number, mut records) = table.take();
+        let (number, mut records, writes) = table.take();
         drop(table);
         if !self.shared.disk.has_space_for(self.shared.partition) {
             records.encoded = self.removals(records.encoded);
@@ -185,13 +194,10 @@ impl WriteBehind {
             return self.answered(number);
         }
         let this = self.clone();
+        let done = self.unanswered(number, writes).into_callback();
         let mut submitting = Box::pin(tokio::task::unconstrained(async move {
-            let answering = this.clone();
-            let done = Box::new(move |_| answering.answered(number));
-            if this.shared.stream.submit(records, done).await.is_err() {
-                // The node is stopping.
-                this.answered(number);
-            }
+            // This fails only if the node is stopping.
+            let _ = this.shared.stream.submit(records, done).await;
             this.queued();
         }));
         // The stream usually has capacity. Polling here orders these records before any that are submitted after this call.
@@ -201,10 +207,83 @@ impl WriteBehind {
         }
     }
 
+    fn unanswered(&self, number: u64, writes: Vec<RetainedWrite>) -> Unanswered {
+        Unanswered {
+            queue: self.clone(),
+            number,
+            writes,
+        }
+    }
+
+    fn park(&self, writes: Vec<RetainedWrite>) {
+        let Partitions { config, stop, .. } = &self.shared.partitions;
+        if writes.is_empty() || stop.is_cancelled() {
+            return;
+        }
+        magpie_failpoint::case!("a retained message is parked");
+        let mut parked = self.shared.parked.lock();
+        let parked = parked.get_or_insert_with(|| {
+            magpie_task::spawn(
+                stop.clone()
+                    .run_until_cancelled_owned(self.clone().await_return()),
+            );
+            Parked::new(config.buffer_bytes(config.queue_bytes, config.partitions))
+        });
+        let dropped = writes.into_iter().map(|it| parked.add(it));
+        magpie_metrics::RETAINED_DROPPED_TOTAL.increment(dropped.sum());
+    }
+
+    /// Submits the parked writes when their partition is available.
+    async fn await_return(self) {
+        let RetainedQueue {
+            partitions,
+            partition,
+            health,
+            ..
+        } = &*self.shared;
+        let returned = async {
+            Backoff::Background.pause().await;
+            partitions.outages().until_available(*partition).await;
+        };
+        // A node that is out of service misses erasures, which these writes could undo.
+        let is_out = tokio::select! {
+        biased;
+        () = health.taken_out() => true,
+        () = returned => false,
+        };
+        let parked = self.shared.parked.lock().take();
+        let writes = parked.map(|mut it| it.take()).unwrap_or_default();
+        if is_out {
+            magpie_metrics::RETAINED_DROPPED_TOTAL.increment(writes.len() as u64);
+        } else {
+            self.retake(writes);
+        }
+    }
+
+    /// Submits the parked writes at once if their partition is available.
+    fn unpark(&self) {
+        let is_available = !self
+            .shared
+            .partitions
+            .outages()
+            .contains(self.shared.partition);
+        if is_available && !self.shared.health.is_out() {
+            let writes = self.shared.parked.lock().as_mut().map(Parked::take);
+            writes.into_iter().for_each(|it| self.retake(it));
+        }
+    }
+
+    fn retake(&self, writes: Vec<RetainedWrite>) {
+        for write in writes {
+            self.take(write);
+        }
+        self.go_on(false);
+    }
+
     /// Turns writes for which the disk has no space into removals, so that no outdated message
     /// stays retained. A topic that has none in this node's replica needs no record at all.
     fn removals(&self, writes: EncodedRecords) -> EncodedRecords {
-        let replica = self.shared.groups.current(self.shared.partition);
+        let replica = self.shared.partitions.groups.current(self.shared.partition);
         let mut rest = writes.into_bytes();
         let mut removals = EncodedRecords::default();
         while let Ok(write) = Publish::decode(&mut rest) {
@@ -271,11 +350,12 @@ impl WriteBehind {
         }
     }
 
-    /// Submits a message behind its client's held messages. It is lost if the stream has no capacity.
-    fn submit_held(&self, message: RetainedWrite) {
-        let retaining = self.note(&message.topic);
-        let records = Records::new(message.record, Some(message.client));
-        let done = Box::new(move |_| drop(retaining));
+    /// Submits a message behind its client's held messages. It is parked if the stream has no capacity.
+    fn submit_held(&self, mut message: RetainedWrite) {
+        message.topic = message.topic.compact();
+        let number = self.shared.table.lock().note(&message.topic);
+        let records = Records::new(message.record.clone(), Some(message.client.clone()));
+        let done = self.unanswered(number, vec![message]).into_callback();
         let submitting = tokio::task::unconstrained(self.shared.stream.submit(records, done));
         let _ = submitting.now_or_never();
     }
@@ -291,8 +371,9 @@ impl WriteBehind {
         }
     }
 
-    /// Waits until the matching messages queued before the call are committed or lost. Returns a log index that includes them.
+    /// Waits until the matching messages queued before the call are committed, parked or lost. Returns a log index that includes them.
     pub(crate) async fn settle(&self, filters: &[TopicFilter]) -> Option<u64> {
+        self.unpark();
         // A held-back message is queued here before its slot is dropped, so the next wait covers it.
         let noted = self.shared.table.lock().noted(Some(filters));
         for given_up in noted {
@@ -306,7 +387,12 @@ impl WriteBehind {
             }
             table.answers
         };
-        let index = self.shared.read_index.ask().await?;
+        let index = self
+            .shared
+            .partitions
+            .read_indexes(self.shared.partition)
+            .ask()
+            .await?;
         let mut table = self.shared.table.lock();
         table.upto = (answers, index).max(table.upto);
         Some(index)
@@ -328,16 +414,19 @@ impl WriteBehind {
 
 impl Table {
     /// Keeps the newest message of a topic, and returns whether that has replaced another.
-    fn put(&mut self, topic: &TopicName, new: Waiting) -> bool {
-        if let Some(known) = self.waiting.get_mut(topic) {
+    fn put(&mut self, mut new: RetainedWrite) -> bool {
+        if let Some(known) = self.waiting.get_mut(&new.topic) {
             if new.stamp >= known.stamp {
-                self.bytes = self.bytes + weight(&new.record) - weight(&known.record);
+                self.bytes = self.bytes + new.weight() - known.weight();
+                std::mem::swap(&mut new.topic, &mut known.topic);
                 *known = new;
             }
             return true;
         }
-        self.bytes += weight(&new.record);
-        self.waiting.insert(topic.compact(), new);
+        self.bytes += new.weight();
+        // The topic must not keep the connection's read buffer alive.
+        new.topic = new.topic.compact();
+        self.waiting.insert(new.topic.clone(), new);
         false
     }
 
@@ -361,9 +450,7 @@ impl Table {
 
     fn forget(&mut self, topic: &TopicName) -> bool {
         let forgotten = self.waiting.remove(topic);
-        if let Some(Waiting { record, .. }) = &forgotten {
-            self.bytes -= weight(record);
-        }
+        self.bytes -= forgotten.as_ref().map_or(0, RetainedWrite::weight);
         forgotten.is_some()
     }
 
@@ -384,12 +471,13 @@ impl Table {
         taken.or_else(|| self.noted.remove(&number))
     }
 
-    /// Removes waiting records for one submission, and returns its number with them.
-    fn take(&mut self) -> (u64, Records) {
+    /// Removes waiting records for one submission, and returns its number, its records and their writes.
+    fn take(&mut self) -> (u64, Records, Vec<RetainedWrite>) {
+        let mut writes = Vec::new();
         let mut topics = HashSet::default();
         let mut records = EncodedRecords::default();
         let (mut count, mut length) = (0, 0);
-        let may_go = |_: &TopicName, waiting: &mut Waiting| {
+        let may_go = |_: &TopicName, waiting: &mut RetainedWrite| {
             let has_room = count < RECORDS_MAX && length < RECORDS_BYTES;
             if has_room {
                 count += 1;
@@ -397,9 +485,10 @@ impl Table {
             }
             has_room
         };
-        for (topic, Waiting { record, .. }) in self.waiting.extract_if(may_go) {
-            self.bytes -= weight(&record);
-            records.append(&record);
+        for (topic, write) in self.waiting.extract_if(may_go) {
+            self.bytes -= write.weight();
+            records.append(&write.record);
+            writes.push(write);
             topics.insert(topic);
         }
         let is_all = self.waiting.is_empty();
@@ -416,12 +505,8 @@ impl Table {
         };
         self.in_flight
             .insert(self.last, InFlight { topics, answered });
-        (self.last, Records::new(records, None))
+        (self.last, Records::new(records, None), writes)
     }
-}
-
-fn weight(record: &EncodedRecords) -> usize {
-    record.size() + RECORD_OVERHEAD_BYTES
 }
 
 /// The completion tokens of the submissions that have a matching topic.
@@ -473,15 +558,19 @@ mod tests {
         EncodedRecords::of(&[Record::NodeAlive { at_ms }])
     }
 
-    fn unstamped(record: EncodedRecords) -> Waiting {
-        Waiting {
+    fn unstamped(topic: &str, record: EncodedRecords) -> RetainedWrite {
+        RetainedWrite {
+            client: magpie_state::ClientId(Default::default()),
+            partition: PartitionId(0),
+            topic: topic.try_into().expect("a topic"),
             stamp: None,
             record,
+            will: None,
         }
     }
 
     fn put(table: &mut Table, topic: &'static str, at_ms: u64) -> bool {
-        table.put(&TopicName::from_static(topic), unstamped(record(at_ms)))
+        table.put(unstamped(topic, record(at_ms)))
     }
 
     fn is_unsettled(table: &Table, filter: &'static str) -> bool {
@@ -497,7 +586,7 @@ mod tests {
         assert!(!put(&mut table, "a", 1));
         assert!(put(&mut table, "a", 2));
         assert!(table.is_due(false));
-        let (first, records) = table.take();
+        let (first, records, _) = table.take();
         assert_eq!(records.encoded, record(2));
         put(&mut table, "b", 1);
         assert!(!table.is_due(true), "the stream does not have the first");
@@ -523,11 +612,10 @@ mod tests {
     fn a_message_that_is_queued_late_does_not_replace_its_answer() {
         let mut table = Table::default();
         for stamp in [1, 3, 2] {
-            let waiting = Waiting {
+            table.put(RetainedWrite {
                 stamp: Some(stamp),
-                record: record(stamp),
-            };
-            table.put(&TopicName::from_static("a"), waiting);
+                ..unstamped("a", record(stamp))
+            });
         }
         assert_eq!(table.take().1.encoded, record(3));
         assert_eq!(table.bytes, 0);
@@ -553,10 +641,10 @@ mod tests {
         let long = vec![Record::NodeAlive { at_ms: 1 }; BYTES_MAX / 4 / record(1).size()];
         let long = EncodedRecords::of(&long);
         for topic in ["a", "a", "a", "a", "a", "b", "c"] {
-            table.put(&TopicName::from_static(topic), unstamped(long.clone()));
+            table.put(unstamped(topic, long.clone()));
         }
         assert!(!table.is_due(false), "of three topics, three messages");
-        table.put(&TopicName::from_static("d"), unstamped(long));
+        table.put(unstamped("d", long));
         assert!(table.is_due(false));
     }
 
@@ -564,19 +652,18 @@ mod tests {
     fn what_does_not_fit_into_a_submission_is_waited_for_too() {
         let mut table = Table::default();
         for number in 0..=RECORDS_MAX {
-            let topic = TopicName::try_from(number.to_string()).expect("a topic");
-            table.put(&topic, unstamped(record(1)));
+            table.put(unstamped(&number.to_string(), record(1)));
         }
         let unsettled = table.unsettled(None);
-        let (number, records) = table.take();
+        let (number, records, _) = table.take();
         assert_eq!(records.encoded.count() as usize, RECORDS_MAX);
         assert_eq!(
             (table.waiting.len(), table.bytes),
-            (1, record(1).size() + RECORD_OVERHEAD_BYTES)
+            (1, unstamped("a", record(1)).weight())
         );
         table.in_flight[&number].answered.cancel();
         assert!(!unsettled[0].is_cancelled());
-        let (_, rest) = table.take();
+        let (_, rest, _) = table.take();
         assert_eq!(rest.encoded.count(), 1);
         assert_eq!(table.bytes, 0);
     }

@@ -84,6 +84,9 @@ impl Config {
 
     /// The delay from which this node may count as slow; zero if it never does.
     pub fn slow_after(&self) -> Duration {
+        if self.is_standby {
+            return Duration::ZERO;
+        }
         self.settings
             .get()
             .slow_after

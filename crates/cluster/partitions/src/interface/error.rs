@@ -35,6 +35,11 @@ pub enum Error {
 }
 
 impl Error {
+    /// The limit that [`Full`](Self::Full) names at the ceiling of memory.
+    pub const NO_MEMORY: &str = "memory_max";
+    /// The limit that it names while the disks are short of space.
+    pub const NO_DISK: &str = "the free disk space";
+
     /// The unavailable partition, if that is the cause.
     pub const fn outage(&self) -> Option<PartitionId> {
         match self {

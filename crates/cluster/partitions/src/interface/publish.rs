@@ -128,13 +128,15 @@ impl Committed {
     /// Checks the records of a session or a share group.
     ///
     /// # Errors
-    /// [`Error::Full`] if the ceiling of memory has refused one.
-    pub fn check_memory(&self) -> Result<(), Error> {
-        let is_full = |it: &(_, Exception)| it.1 == Exception::Rejected(Rejection::MemoryFull);
-        if self.exceptions.iter().any(is_full) {
-            return Err(Error::Full("memory_max"));
-        }
-        Ok(())
+    /// [`Error::Full`] if one was refused for lack of memory or disk space.
+    pub fn check_growth(&self) -> Result<(), Error> {
+        let mut exceptions = self.exceptions.iter();
+        let refusal = exceptions.find_map(|(_, exception)| match exception {
+            Exception::Rejected(Rejection::MemoryFull) => Some(Error::Full(Error::NO_MEMORY)),
+            Exception::Rejected(Rejection::DiskFull) => Some(Error::Full(Error::NO_DISK)),
+            _ => None,
+        });
+        refusal.map_or(Ok(()), Err)
     }
 
     /// Whether the partition accepted all records, counting duplicates as accepted.

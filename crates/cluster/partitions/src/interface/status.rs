@@ -175,6 +175,17 @@ impl LogStatus {
     }
 }
 
+/// How complete a standby's copy of the cluster is.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct StandbyStatus {
+    /// It has everything that was acknowledged this many milliseconds ago; null if it has not been complete since its start.
+    pub lag_ms: Option<u64>,
+    /// Whether the lag is 30 s or more, or has been unknown for as long.
+    pub behind: bool,
+    /// The partitions of which it lacks the replica, history or queued messages.
+    pub missing_partitions: Vec<u16>,
+}
+
 /// A member of the cluster, as the responding node sees it.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct MemberStatus {
@@ -192,6 +203,8 @@ pub struct MemberStatus {
     pub slow: Option<String>,
     /// Whether the cluster has taken it out of service because it is slow. It returns by itself.
     pub set_aside: bool,
+    /// Its lag, if it is a standby; null if it is not, or has not responded since this node started.
+    pub standby: Option<StandbyStatus>,
     /// Identifies the current run of its process.
     pub incarnation: String,
     /// `HOST:PORT` for other nodes.

@@ -1,7 +1,7 @@
 //! The memory that members offer for replicated state, and its division.
 //!
 //! A budget is stored until its member is removed. A node that is down must be able to return with
-//! all its replicas.
+//! all its replicas. Only the part that its measurements have taken from its budget ends with its death.
 
 mod division;
 
@@ -13,6 +13,8 @@ use super::{ControlAnswer, ControlState, refused, rows};
 use crate::partition::MemoryShare;
 use crate::{NodeId, PartitionId};
 
+/// The memory that a node needs besides its replicated state: caches, buffers and the log's index.
+const BASE_MEMORY_BYTES: u64 = 256 << 20;
 /// A budget divided by this is the memory that the control group has beyond it.
 const GUARANTEE_DIVISOR: u64 = 16;
 /// A budget divided by this is the step in which the control group takes from the partitions.
@@ -36,6 +38,21 @@ pub struct MemoryOffer {
 }
 
 impl MemoryOffer {
+    /// The usual budget of a node with this memory limit.
+    pub fn budget_for(limit: u64) -> u64 {
+        (limit.saturating_sub(BASE_MEMORY_BYTES) / 4 * 3).max(limit / 4)
+    }
+
+    /// The lowest memory limit that gives this budget.
+    pub fn limit_for(budget: u64) -> u64 {
+        (BASE_MEMORY_BYTES + budget.div_ceil(3) * 4).min(budget * 4)
+    }
+
+    /// Whether the member offers less than the usual budget, because it has measured more than it estimates.
+    pub fn is_lowered(self) -> bool {
+        self.bytes < Self::budget_for(self.limit_bytes)
+    }
+
     /// The memory up to which a node with this budget copies replicas. The excess is for all that is
     /// never refused.
     pub const fn copied_bytes_max(budget: u64) -> u64 {
@@ -54,6 +71,23 @@ impl ControlState {
         self.budgets.get(&node).copied()
     }
 
+    /// The budget of a member that limits the others. A dead process has no memory in use, so its
+    /// measurements say nothing about the next one.
+    fn binding_budget(&self, node: NodeId) -> Option<u64> {
+        let offer = self.budget(node)?;
+        if self.is_up(node) {
+            return Some(offer.bytes);
+        }
+        magpie_failpoint::case!("a dead node's offer was lowered", offer.is_lowered());
+        Some(offer.bytes.max(MemoryOffer::budget_for(offer.limit_bytes)))
+    }
+
+    /// The binding budgets of the members that are not [emptied](Self::is_emptied).
+    fn binding_budgets(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        let members = self.counted_members();
+        members.filter_map(|it| Some((it.id, self.binding_budget(it.id)?)))
+    }
+
     /// The estimated memory of the routes, users, ACL rules, bans and revocations, in bytes.
     pub fn memory(&self) -> u64 {
         let (users, rules, bans) = self.access.counts();
@@ -70,7 +104,7 @@ impl ControlState {
     pub fn memory_share(&self, partition: PartitionId) -> Option<MemoryShare> {
         let offer = |node: &NodeId| {
             let uses = self.replicas_on(*node).map(|it| self.memory_use(it));
-            let division = self.divide(self.budget(*node)?.bytes, uses);
+            let division = self.divide(self.binding_budget(*node)?, uses);
             Some(division.share(self.memory_use(partition)))
         };
         let offers = self.placement.get(&partition)?.iter().filter_map(offer);
@@ -102,24 +136,20 @@ impl ControlState {
 
     /// The member that has a smaller budget than all others, if there is one.
     pub fn smallest_budget(&self) -> Option<NodeId> {
-        let (node, smallest) = self.budgets.iter().min_by_key(|(_, it)| it.bytes)?;
-        let equal = self
-            .budgets
-            .values()
-            .filter(|it| it.bytes == smallest.bytes);
-        (equal.count() == 1 && self.members.len() > 1).then_some(*node)
+        let (node, smallest) = self.binding_budgets().min_by_key(|it| it.1)?;
+        let equal = self.binding_budgets().filter(|it| it.1 == smallest);
+        (equal.count() == 1 && self.members.len() > 1).then_some(node)
     }
 
     /// The size from which the control group's [memory](Self::memory) must not grow, if the average
     /// replica takes `replica_bytes`. `None` if no member has a budget.
     pub fn memory_ceiling(&self, replica_bytes: u64) -> Option<u64> {
-        let ceiling = |(node, offer): (&NodeId, &MemoryOffer)| {
-            let budget = offer.bytes;
-            let replicas = self.replicas_on(*node).count() as u64;
+        let ceiling = |(node, budget): (NodeId, u64)| {
+            let replicas = self.replicas_on(node).count() as u64;
             let free = budget.saturating_sub(replica_bytes * replicas);
             budget / GUARANTEE_DIVISOR + free.min(claim_max(budget))
         };
-        self.budgets.iter().map(ceiling).min()
+        self.binding_budgets().map(ceiling).min()
     }
 
     /// The partitions that are placed on a node.

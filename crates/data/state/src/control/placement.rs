@@ -1,11 +1,12 @@
 //! Plans the placement of replicas and preferred leaders, one step at a time.
 //!
-//! This module balances the members. `repair` gives each partition its number of live replicas, and
-//! `room` decides where a replica fits.
+//! This module balances the members. `repair` gives each partition its number of live replicas,
+//! `room` decides where a replica fits, and `standby` fills a standby node.
 
 mod observed;
 mod repair;
 mod room;
+mod standby;
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -24,8 +25,11 @@ use crate::{NodeId, PartitionId};
 /// The goals, in order of priority:
 /// 1. No move waits for a target that is down or full.
 /// 2. Every partition has as many replicas as the replication factor and the members allow, and none on an overdue member.
-/// 3. No zone has more replicas of a partition than it must.
-/// 4. Loads differ by at most one, as far as single moves within the third goal can achieve that. So do preferred leaderships.
+/// 3. A standby has a replica of every partition, and is no preferred leader.
+/// 4. No zone has more replicas of a partition than it must.
+/// 5. Loads differ by at most one, as far as single moves within the earlier goals can achieve that. So do preferred leaderships.
+///
+/// The last three goals take no replica from a running member while its partition keeps one on a member that is down.
 ///
 /// A step changes one partition that has a leader, and only one of its existing replicas. It adds a replica only where there is room. It
 /// takes no partition and no node that is part of an unfinished move, so the result is also `None` if the next step must wait for those.
@@ -54,7 +58,11 @@ pub fn plan(state: &ControlState, observed: &Observed) -> Option<(PartitionId, V
             added.all(|it| !planner.busy.contains(it) && !observed.scrubbing.contains(it))
         });
     }
-    for goal in [Planner::spread_zones, Planner::spread_replicas] {
+    for goal in [
+        Planner::fill_standby,
+        Planner::spread_zones,
+        Planner::spread_replicas,
+    ] {
         if goal(&planner, &BTreeSet::new()).is_some() {
             return goal(&planner, &planner.busy);
         }
@@ -125,6 +133,8 @@ struct Planner<'a> {
     room: Room<'a>,
     /// The members that are up, but receive or give up a replica, or do not respond.
     busy: BTreeSet<NodeId>,
+    /// The member that must have every partition.
+    standby: Option<NodeId>,
 }
 
 impl<'a> Planner<'a> {
@@ -147,6 +157,7 @@ impl<'a> Planner<'a> {
             leads: BTreeMap::new(),
             room: Room::new(state, observed),
             busy: BTreeSet::new(),
+            standby: None,
             members,
         };
         for (partition, replicas) in &state.placement {
@@ -156,6 +167,7 @@ impl<'a> Planner<'a> {
         let copying = observed.moving.keys().flat_map(|it| planner.copying(*it));
         let busy = copying.chain(observed.unreachable.iter().copied());
         planner.busy = busy.filter(|it| planner.is_up(*it)).collect();
+        planner.standby = planner.choose_standby();
         planner
     }
 
@@ -209,8 +221,13 @@ impl<'a> Planner<'a> {
         let mut replicas = Vec::new();
         for _ in 0..self.factor {
             let others = self.loads.iter().filter(|it| !replicas.contains(it.0));
-            let best =
-                others.min_by_key(|(node, load)| (self.zone_excess(**node, &replicas), **load));
+            let best = others.min_by_key(|(node, load)| {
+                (
+                    self.reluctance(**node),
+                    self.zone_excess(**node, &replicas),
+                    **load,
+                )
+            });
             replicas.extend(best.map(|(node, _)| *node));
         }
         replicas.sort_by_key(|node| (self.leads(*node), *node));
@@ -257,14 +274,18 @@ impl<'a> Planner<'a> {
     ) -> Option<Step> {
         let mut targets: Vec<_> = self.loads.iter().map(|(to, load)| (*load, *to)).collect();
         targets.retain(|(_, to)| !busy.contains(to) && !self.observed.scrubbing.contains(to));
+        targets.retain(|(_, to)| !self.observed.standbys.contains(to));
         targets.sort_unstable();
-        let sources = self.settled().flat_map(|(partition, replicas)| {
+        let sources = self.movable().flat_map(|(partition, replicas)| {
             replicas
                 .iter()
                 .map(move |from| (*partition, replicas, *from))
         });
         let moves = sources.filter_map(|(partition, replicas, from)| {
-            let load = *self.loads.get(&from).filter(|_| !busy.contains(&from))?;
+            let load = *self
+                .loads
+                .get(&from)
+                .filter(|_| !busy.contains(&from) && self.standby != Some(from))?;
             let load_max = target_load_max(replicas, from, load)?;
             let staying = || replicas.iter().copied().filter(|node| *node != from);
             let mut targets = targets.iter().take_while(|(load, _)| *load <= load_max);
@@ -284,7 +305,7 @@ impl<'a> Planner<'a> {
     fn spread_leaders(&self) -> Option<Step> {
         self.settled().find_map(|(partition, replicas)| {
             let leads = |at: usize| self.leads(replicas[at]);
-            let at = (1..replicas.len()).find(|at| leads(*at) + 1 < leads(0))?;
+            let at = (1..replicas.len()).find(|at| leads(*at).saturating_add(1) < leads(0))?;
             let mut reordered = replicas.clone();
             reordered.swap(0, at);
             Some((*partition, reordered))
@@ -298,7 +319,18 @@ impl<'a> Planner<'a> {
         })
     }
 
+    /// The settled partitions whose replicas all respond. In the others, a new member must take the
+    /// place of the dead one, which a rebuild does when it is due.
+    fn movable(&self) -> impl Iterator<Item = (&PartitionId, &Vec<NodeId>)> {
+        let responds = |it: &NodeId| self.is_up(*it) && !self.observed.unreachable.contains(it);
+        self.settled()
+            .filter(move |(_, replicas)| replicas.iter().all(responds))
+    }
+
     fn leads(&self, node: NodeId) -> usize {
+        if self.observed.standbys.contains(&node) {
+            return usize::MAX;
+        }
         self.leads.get(&node).copied().unwrap_or(0)
     }
 }

@@ -839,3 +839,28 @@ fn a_partition_gets_the_smallest_share_until_that_node_is_removed() {
     );
     assert_eq!(state.budget(node), None);
 }
+
+#[test]
+fn a_lowered_offer_ends_with_its_node() {
+    let mut state = formed(3);
+    settle(&mut state);
+    let limit_bytes = 512 << 20;
+    let usual = MemoryOffer::budget_for(limit_bytes);
+    let offer = |state: &mut ControlState, node, bytes| {
+        let offer = Some(MemoryOffer { bytes, limit_bytes });
+        apply(state, ControlCommand::SetBudget { node, offer });
+    };
+    let limits = |state: &ControlState| {
+        let share = state.memory_share(PartitionId(0));
+        (share, state.memory_ceiling(0), state.smallest_budget())
+    };
+    (1..=3).for_each(|node| offer(&mut state, NodeId(node), usual));
+    let whole = limits(&state);
+
+    let (node, incarnation) = (NodeId(1), member(1, 1).incarnation);
+    offer(&mut state, node, usual / 64);
+    assert_eq!(state.memory_ceiling(0), Some(usual / 64));
+    assert_eq!(state.smallest_budget(), Some(node));
+    apply(&mut state, ControlCommand::MarkDown { node, incarnation });
+    assert_eq!(limits(&state), whole);
+}

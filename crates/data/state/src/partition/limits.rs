@@ -38,6 +38,9 @@ pub struct PartitionLimits {
     pub memory: Option<MemoryShare>,
     /// The weights of the estimate that is compared with that share. Since data format 9.
     pub weights: MemoryWeights,
+    /// Whether the disks are short of space. The state then refuses what it would at its ceiling of
+    /// memory, and light users have no reserve. Since data format 10.
+    pub is_disk_short: bool,
 }
 
 /// Stands for no share in an encoding that continues with weights.
@@ -63,6 +66,7 @@ impl Default for PartitionLimits {
             keys_max: u64::MAX,
             memory: None,
             weights: MemoryWeights::default(),
+            is_disk_short: false,
         }
     }
 }
@@ -73,13 +77,15 @@ impl Wire for PartitionLimits {
         out.put_u64_le(self.retained_max);
         out.put_u64_le(self.retained_bytes_max);
         out.put_u64_le(self.outbox_bytes_max);
-        let weights = Some(self.weights).filter(|it| *it != MemoryWeights::default());
+        let weights =
+            Some(self.weights).filter(|it| *it != MemoryWeights::default() || self.is_disk_short);
         let memory = self.memory.or_else(|| weights.map(|_| UNLIMITED_SHARE));
         if self.keys_max < u64::MAX || memory.is_some() {
             out.put_u64_le(self.keys_max);
         }
         put_some(out, memory.as_ref());
         put_some(out, weights.as_ref());
+        put_some(out, self.is_disk_short.then_some(&true));
     }
 
     fn read(buf: &mut Bytes, _: &'static str) -> Decoded<Self> {
@@ -92,6 +98,8 @@ impl Wire for PartitionLimits {
             memory: read_if(!buf.is_empty(), buf, "share of memory")?
                 .filter(|it| *it != UNLIMITED_SHARE),
             weights: read_if(!buf.is_empty(), buf, "weights of memory")?.unwrap_or_default(),
+            is_disk_short: read_if(!buf.is_empty(), buf, "shortage of disk space")?
+                .unwrap_or(false),
         })
     }
 }

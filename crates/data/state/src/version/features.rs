@@ -247,4 +247,8 @@ impl Version {
     pub const BACKUP_IDS: Self = Self(10);
     /// A will with a delay records its client's certificate chain, and ends with its credentials.
     pub const DELAYED_WILLS: Self = Self(10);
+    /// A partition whose disks are short of space refuses growth.
+    pub const DISK_CEILING: Self = Self(10);
+    /// A retained QoS 0 message never replaces a later one of the same client.
+    pub const PARKED_RETAINED: Self = Self(10);
 }

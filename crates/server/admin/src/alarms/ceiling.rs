@@ -47,8 +47,8 @@ pub(crate) fn of_unfit_replicas(node: &str, count: usize) -> Option<Alarm> {
     })
 }
 
-/// The alarm for a member whose backstop has lowered its offer. Every node raises it, because the offer remains while the member is down.
+/// The alarm for a member whose backstop has lowered its offer. Every node raises it with the same text.
 pub(crate) fn of_lowered_offer(node: &str) -> Alarm {
-    let text = "has lowered its budget for stored data, because it and any other process in its container use more memory than its estimates explain. Its partitions refuse growth sooner, also while it is down: remove data, stop such processes, or raise its memory limit and restart it";
+    let text = "has lowered its budget for stored data, because it and any other process in its container use more memory than its estimates explain. Its partitions refuse growth sooner: remove data, stop such processes, or raise its memory limit and restart it";
     Alarm::about_node(node, Kind::MemoryLow, Severity::Warning, text).with_subject("budget")
 }

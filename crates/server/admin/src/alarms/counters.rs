@@ -173,6 +173,16 @@ pub(super) static RISING: &[Rising] = &[
         "{{ $labels.job }} drops history before the end of its retention period. Run magpie ctl history list, and raise the rule's budget",
     ),
     rising(
+Kind::RetainedDropped,
+Warning,
+metrics::RETAINED_DROPPED_TOTAL.name(),
+"retained QoS 0 messages were delivered but not stored, because their partition was unavailable and the node could not keep them: their topics have older values until they are published again",
+)
+.with_alert(
+"increase($series[10m]) > 0",
+"{{ $labels.instance }} has dropped retained QoS 0 messages for an unavailable partition. Their topics have older values until they are published again",
+),
+rising(
         Kind::Qos0Overflow,
         Warning,
         metrics::QOS0_DROPPED_TOTAL.name(),

@@ -1,6 +1,6 @@
-//! Alarms about missing replicas, relayed or broken links, and about cluster secrets that differ between nodes.
+//! Alarms about missing replicas, a standby's lag, relayed or broken links, and about cluster secrets that differ between nodes.
 
-use magpie_cluster::{BrokenLink, Healing, SecretMatch, Status};
+use magpie_cluster::{BrokenLink, Healing, MemberStatus, SecretMatch, Status};
 
 use super::{Alarm, Kind, NAMED_MAX, Severity};
 
@@ -36,6 +36,28 @@ pub(super) fn of_replicas(status: &Status, healing: &Healing) -> Option<Alarm> {
     );
     let alarm = Alarm::about_cluster(Kind::UnderReplicated, Severity::Warning, text);
     Some(alarm)
+}
+
+/// The alarm for a standby that is behind. The text has no lag, so that the alarms of all nodes are equal.
+pub(super) fn of_standby(member: &MemberStatus) -> Option<Alarm> {
+    let standby = member.standby.as_ref().filter(|it| it.behind)?;
+    let cause = match &standby.missing_partitions[..] {
+        [] => "check that it runs, its link to the other nodes, and its disk".to_owned(),
+        missing => format!(
+            "it lacks the replicas or the history of the partitions {}. Unless these are still being copied, check its memory and its free disk space, \
+start the nodes that are down, and have only one standby and a replication factor of 2 or more",
+            list(missing)
+        ),
+    };
+    let text = format!(
+        "is a standby that lags by 30 s or more, so a restore from it would lose as much: {cause}"
+    );
+    Some(Alarm::about_node(
+        &member.name,
+        Kind::StandbyBehind,
+        Severity::Warning,
+        text,
+    ))
 }
 
 /// The reporting node's alarms about the members that it reaches only through another node.

@@ -57,7 +57,7 @@ impl PeerQuery for AlarmsQuery {
         let mut alarms = of_node(
             &status,
             &state.cluster()?.members.healing(),
-            &state.readiness(),
+            &state.fitness(),
             state.is_draining(),
             &state.watched,
             &Counts::of(&state.metrics, &status.groups),

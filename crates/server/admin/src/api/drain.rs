@@ -59,7 +59,7 @@ pub(super) fn routes() -> Vec<Route> {
             .doc("undrainNode", "End the drain of this node. It accepts clients and leaderships again.")
             .response(202, "The node is not draining. `/readyz` shows when it accepts clients.")
             .response(404, UNKNOWN)
-            .response(409, "The node is stopping, or the name is ambiguous."),
+            .response(409, "The node is stopping, or is a standby that is not draining; or the name is ambiguous."),
     ]
 }
 
@@ -127,7 +127,12 @@ impl PeerQuery for DrainQuery {
     async fn answer(self, state: &state::State) -> Result<Service, ApiError> {
         // Read first: a node begins its drain before it drops its claim, so one of the two is always seen.
         let is_claimed = state.drain.is_claimed();
-        let is_ready = state.readiness() == Readiness::Ready;
+        let is_synced = || {
+            state
+                .cluster()
+                .is_ok_and(|it| it.health.sync_objection().is_none())
+        };
+        let is_ready = state.fitness() == Readiness::Ready && (!state.is_standby() || is_synced());
         Ok(match (state.is_draining(), is_ready, is_claimed) {
             (true, ..) => Service::Draining,
             (_, false, _) => Service::NotReady,
@@ -185,7 +190,7 @@ impl PeerQuery for DrainCommand {
         Ok(match self {
             Self::Preview => {
                 let (others, status) = (others(cluster).await, cluster.status());
-                let ready = others.iter().filter(|(_, it)| *it == Service::Ready);
+                let ready = others.iter().filter(|(member, it)| *it == Service::Ready && member.standby.is_none());
                 Ok(Some(DrainPreview {
                     node: status.node_name.clone(),
                     draining: state.is_draining(),
@@ -207,7 +212,10 @@ impl PeerQuery for DrainCommand {
                 state.drain.begin();
                 Ok(None)
             }
-            Self::Undrain if state.drain.end() => Ok(None),
+            Self::Undrain if state.is_standby() && !state.drain.is_on() => {
+Err("the node is a standby, and accepts no clients; to change that, remove standby from its configuration and restart it".to_owned())
+}
+Self::Undrain if state.drain.end() => Ok(None),
             Self::Undrain => {
                 Err("the node is stopping; start it again when it has stopped".to_owned())
             }

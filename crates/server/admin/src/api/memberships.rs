@@ -396,6 +396,11 @@ async fn apply(
                     "the nodes have no memory for further memberships or their data: remove data, raise memory_max, or add nodes",
                 );
             }
+            MembershipOutcome::DiskFull => {
+                refuse(
+                    "the nodes have no disk space for further memberships or their data: delete data, or enlarge the disks",
+                );
+            }
             MembershipOutcome::ClusterLimit => {
                 refuse(
                     "the cluster has too many memberships: remove some, or raise cluster.memberships_max",

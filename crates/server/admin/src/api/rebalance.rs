@@ -181,6 +181,7 @@ pub(crate) fn objection(state: &state::State) -> Option<String> {
 /// The members that should have clients. One that is down and has no replicas left is not expected back soon.
 fn members(cluster: &Cluster) -> Vec<MemberStatus> {
     let mut members = cluster.status().members;
+    members.retain(|it| it.standby.is_none());
     for down in cluster.members.healing().down {
         if down.partitions.is_empty() {
             members.retain(|member| member.id != down.node.to_string());

@@ -55,6 +55,10 @@ function state(node, status) {
   if (node.slow) return make('span', { class: 'bad' }, `slow${cause}`);
   if (node.state !== 'up') return make('span', { class: 'bad' }, node.state === 'silent' ? 'unreachable' : node.state);
   if (node.draining) return make('span', { class: 'warn' }, 'draining');
+  if (node.standby) {
+    const lag = node.standby.lag_ms === null ? 'unknown' : `${(node.standby.lag_ms / 1000).toFixed(1)} s`;
+    return make('span', { class: node.standby.behind ? 'bad' : 'good' }, `standby, lag ${lag}`);
+  }
   if (node.id === status.node_id && !status.ready) return make('span', { class: 'bad', title: status.not_ready }, 'not ready');
   return make('span', { class: 'good' }, 'up');
 }

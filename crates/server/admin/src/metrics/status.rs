@@ -22,6 +22,7 @@ pub(super) fn text(readiness: &Readiness, cluster: Option<&Cluster>) -> String {
         if let Some((cluster, status)) = cluster.zip(status.as_ref()) {
             report(status);
             report_slowness(status);
+            report_standby(status);
             report_healing(cluster, status);
             report_access(cluster);
             report_store(cluster);
@@ -78,6 +79,19 @@ fn report_slowness(status: &Status) {
     }
     let is_set_aside = status.members.iter().any(|it| it.this && it.set_aside);
     metrics::NODE_SET_ASIDE.set(f64::from(is_set_aside));
+}
+
+fn report_standby(status: &Status) {
+    let is_standby = status
+        .members
+        .iter()
+        .any(|it| it.this && it.standby.is_some());
+    metrics::NODE_STANDBY.set(f64::from(is_standby));
+    let standbys = status.members.iter().filter_map(|it| it.standby.as_ref());
+    let lags = standbys.map(|it| it.lag_ms.map_or(f64::INFINITY, |ms| ms as f64 / 1000.0));
+    if let Some(lag_s) = lags.reduce(f64::min) {
+        metrics::STANDBY_LAG_SECONDS.set(lag_s);
+    }
 }
 
 fn report_store(cluster: &Cluster) {

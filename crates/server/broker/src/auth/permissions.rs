@@ -427,6 +427,10 @@ impl Permissions {
         self.will.as_ref().map(|(topic, ..)| topic)
     }
 
+    pub(crate) fn has_retained_will(&self) -> bool {
+        self.will.as_ref().is_some_and(|(.., retain)| *retain)
+    }
+
     /// Whether the ACL now denies the Will Message.
     pub(crate) fn forbids_will(&mut self, access: &Access) -> bool {
         match self.will.clone() {

@@ -231,12 +231,17 @@ pub(crate) fn require_receipts(receipts: Option<bool>) -> Result<(), Failure> {
         .ok_or_else(lacking)
 }
 
-/// A refusal for lack of memory is a known outcome, so it must not close the connection.
+/// A refusal for lack of memory or disk space is a known outcome, so it must not close the connection.
 fn private_failure(error: Error) -> Failure {
-    if !matches!(error, Error::Full("memory_max")) {
-        return unavailable(error);
-    }
-    let error = "the nodes have no memory for a longer private text: retry later";
+    let error = match error {
+        Error::Full(Error::NO_MEMORY) => {
+            "the nodes have no memory for a longer private text: retry later"
+        }
+        Error::Full(Error::NO_DISK) => {
+            "the nodes have no disk space for a longer private text: retry later"
+        }
+        _ => return unavailable(error),
+    };
     Failure::new(Code::RateLimited, error)
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Instant;
 
-use magpie_cluster::{Detach, Handover};
+use magpie_cluster::{Detach, Handover, OpenWill};
 use magpie_codec::ReasonCode;
 use magpie_failpoint::fail_point;
 use magpie_inbox::QueueLock;
@@ -64,6 +64,12 @@ impl Driver {
         self.finish_receipts().await;
         self.drop_unfinished();
         let rest = self.last_submissions(cause);
+        let will = self.publisher.as_mut().and_then(|it| it.open_will.take());
+        let is_retained = self
+            .permissions
+            .as_ref()
+            .is_some_and(|it| it.has_retained_will());
+        let retained_will = will.filter(|_| is_retained);
         let events = self.handle.mailbox.close();
         let last = self.close_inbox();
         let unused = self.waiters.as_mut().and_then(|it| it.unused.take());
@@ -119,7 +125,7 @@ impl Driver {
                 let committing = suspensions.commit(&node.cluster, client, epoch, cursors);
                 let _ = tokio::time::timeout(CLOSE_TIMEOUT, committing).await;
             }
-            leave(&node.sessions, &handle, end, last, closed).await;
+            leave(&node.sessions, &handle, end, last, closed, retained_will).await;
             drop(waiters);
         };
         if is_graceful(cause, &socket, &out.buffer) {
@@ -195,7 +201,12 @@ impl Driver {
         let mut inbox = std::mem::take(&mut self.inbox);
         let session = self.session.session();
         let passed = |partition| self.node.clients.subscribers.positions.passed(partition);
-        let close = || inbox.close(&*self.handle.mailbox, session, passed);
+        let has_lease = || self.node.lease.is_valid(Instant::now());
+        let close = || inbox.close(&*self.handle.mailbox, session, passed, has_lease);
+        magpie_failpoint::case!(
+            "a session closes without a lease",
+            self.persistent.is_some() && !has_lease()
+        );
         self.node.tracker.end(&self.handle, close)
     }
 
@@ -324,6 +335,7 @@ async fn leave(
     end: End,
     last: Option<SessionProgress>,
     closed: Option<Box<ConnectionRecord>>,
+    retained_will: Option<OpenWill>,
 ) {
     let Some(client) = handle.client() else {
         return;
@@ -349,6 +361,9 @@ async fn leave(
             last: last.map(Box::new),
             last_seen_ms: handle.is_persistent().then(|| handle.heard_ms()),
         };
+        if let Some(will) = retained_will.filter(|_| detach.close_kind == CloseKind::Unclean) {
+            will.make_due();
+        }
         sessions
             .cluster
             .sessions

@@ -82,11 +82,20 @@ async fn report_to_partition(
             continue;
         }
         let passed = subscribers.positions.all_passed();
+        // Without a lease, the node may have missed a join, and its tails have passed over those messages.
+        if !has_lease(cluster) {
+            magpie_failpoint::case!("a progress report waits for a lease");
+            continue;
+        }
         if let Some(floors) = passed_before.replace(passed.clone()) {
             let report = report(cluster, tracker, partition, &mut reported, &floors, &passed);
             report.await;
         }
     }
+}
+
+fn has_lease(cluster: &Cluster) -> bool {
+    cluster.health.lease.is_valid(Instant::now().into_std())
 }
 
 /// Sends one report to one partition.
@@ -107,7 +116,11 @@ async fn report(
         };
         let changes = match is_crowded && reported.crowded <= CROWD_WAITS_MAX {
             true => Changes::default(),
-            false => tracker.changes(partition, floors, passed).await,
+            false => {
+                tracker
+                    .changes(partition, floors, passed, || has_lease(cluster))
+                    .await
+            }
         };
         let has_changed = !changes.laggards.is_empty() || !changes.joined.is_empty();
         if has_changed || (changes.has_cohort && reported.floors != floors) {

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::census::{self, CONNECTION_BYTES, Holder, Summary};
 use super::lasting::Lasting;
+use super::pressure::URGENT_PERCENT;
 use super::{Action, Level, Memory, Meter};
 use crate::handle::Handle;
 use crate::limits::slots::Slots;
@@ -22,8 +23,6 @@ const BACKLOG_BYTES_MIN: u64 = 16 << 10;
 const LASTING_BYTES_MIN: u64 = 256 << 10;
 /// A backlog is stalled after this long without progress.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
-/// From this percentage of the limit, there is no time to wait for a backlog to stall.
-const URGENT_PERCENT: u64 = 95;
 /// Connections are closed until the use is expected to fall to this percentage.
 const TARGET_PERCENT: u64 = 83;
 /// The time for closed connections to free their memory, and the least between two censuses.

@@ -4,6 +4,9 @@ use magpie_inbox::{NO_SHARE, SHARE_BYTES_MIN};
 
 use super::Sample;
 
+/// From this percentage of the limit, there is no time to wait for a backlog to stall.
+pub(super) const URGENT_PERCENT: u64 = 95;
+
 /// Each level adds its measures to those of the levels below it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Level {

@@ -83,7 +83,8 @@ Rejection::ScheduleFull => Cause::Full.because("too many messages are scheduled 
 Rejection::UserScheduleFull => Cause::Full.because("the user has too many scheduled messages (cluster.user_delayed_max, cluster.user_delayed_bytes_max)"),
 Rejection::HistoryQuota => Cause::Quota.because("the message exceeds the user's daily history quota (user_bytes_per_day): it is renewed within a day"),
 Rejection::MemoryFull => Cause::Full.because("the nodes have no memory to store more: remove data, raise memory_max, or add nodes"),
-Rejection::IndexFull => Cause::Full.because("the nodes have no memory to queue more messages: let subscribers catch up, delete abandoned sessions, or raise memory_max"),
+Rejection::DiskFull => Cause::Full.because("the nodes have no disk space to store more: delete data, or enlarge the disks"),
+            Rejection::IndexFull => Cause::Full.because("the nodes have no memory to queue more messages: let subscribers catch up, delete abandoned sessions, or raise memory_max"),
 }
     }
 }

@@ -41,12 +41,15 @@ impl Publisher {
         };
         let mut record = EncodedRecords::default();
         record.push_publish(&head, &outgoing.message);
+        let is_to_will_topic = self.will_topic.as_ref() == Some(&outgoing.message.topic);
+        let will = is_to_will_topic.then(|| self.open_will.get_or_insert_default().watch());
         self.retained_qos0.push(RetainedWrite {
             client: self.client.clone(),
             partition,
             topic: outgoing.message.topic.clone(),
             stamp: Some(stamp),
             record,
+            will,
         });
     }
 

@@ -85,7 +85,7 @@ fn will_be_retried(submitted: &Submitted) -> bool {
     exceptions.any(|(_, it)| {
         matches!(
             it,
-            Exception::Rejected(Rejection::MemoryFull | Rejection::IndexFull)
+            Exception::Rejected(Rejection::MemoryFull | Rejection::IndexFull | Rejection::DiskFull)
         )
     })
 }

@@ -181,6 +181,7 @@ impl NodeConfig {
             data_dir: settings.data_dir.clone(),
             node_name: settings.node_name.clone(),
             zone: settings.zone.clone().filter(|zone| !zone.is_empty()),
+            is_standby: settings.standby,
             cluster_listen: settings.cluster_listen.to_string(),
             http_addr: announced(settings.http_listen),
             mqtt_addr: settings
@@ -278,6 +279,15 @@ impl NodeConfig {
             for (key, _) in tls.iter().filter(|(_, path)| path.is_none()) {
                 report(key, "must be set as well, for TLS between nodes".to_owned());
             }
+        }
+        if settings.standby
+            && settings
+                .seeds
+                .iter()
+                .all(|it| *it == self.cluster.cluster_advertise)
+        {
+            let what = "needs the other nodes in seeds. If this node has a restored cluster, remove standby";
+            report("standby", what.to_owned());
         }
         for seed in &settings.seeds {
             if let Err(what) = check_host_port(seed) {

@@ -26,6 +26,10 @@ magpie_config::settings! {
         /// value means no zone.
         #[setting(Local, visibility = Public, value_name = "NAME")]
         pub(crate) zone: Option<String> = None,
+        /// Whether the node is a standby at another site: it has a replica of every partition, accepts no clients, and leads nothing. A cluster can
+        /// have one. If the other nodes are lost, restore a new cluster from its data directory.
+        #[setting(Local, visibility = Public)]
+        pub(crate) standby: bool = false,
         #[serde(flatten)]
         pub(crate) listener: magpie_broker::ListenerConfig = Default::default(),
         /// Address and port for connections from other nodes.

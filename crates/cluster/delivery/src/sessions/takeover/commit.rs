@@ -122,11 +122,11 @@ impl Takeover {
             let attached = attaches.attached.into_iter().next().ok_or(Error::Foreign)?;
             return Ok(Response::Attached(attached, attaches.last_words));
         }
+        committed.check_growth()?;
         match committed.place(0) {
             Err(Exception::Conflicting) => Ok(Response::Conflict(
                 committed.first.map_or(0, Position::index),
             )),
-            Err(Exception::Rejected(_)) => Err(Error::Full("memory_max")),
             Err(_) => {
                 magpie_metrics::SESSIONS_REFUSED_TOTAL.increment(1);
                 Err(Error::Full("sessions_max, or outbox_bytes_max"))

@@ -18,6 +18,8 @@ pub struct Observed {
     pub unreachable: BTreeSet<NodeId>,
     /// The members that have yet to drop or scrub former replicas, and receive none until then.
     pub scrubbing: BTreeSet<NodeId>,
+    /// The members that are up, and have reported that they are standbys.
+    pub standbys: BTreeSet<NodeId>,
     /// The members' latest reports. A member without one, such as an older release, has a disk of
     /// any size.
     pub capacities: BTreeMap<NodeId, Arc<Capacity>>,

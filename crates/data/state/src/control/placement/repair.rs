@@ -70,6 +70,7 @@ pub fn unplaced(state: &ControlState, observed: &Observed) -> Vec<Unplaced> {
 pub fn unplaced_without(state: &ControlState, observed: &Observed, node: NodeId) -> Vec<Unplaced> {
     let at_rest = Observed {
         capacities: observed.capacities.clone(),
+        standbys: observed.standbys.clone(),
         ..Observed::default()
     };
     let mut planner = Planner::new(state, &at_rest, Some(node));
@@ -82,7 +83,8 @@ pub fn unplaced_without(state: &ControlState, observed: &Observed, node: NodeId)
 }
 
 impl Planner<'_> {
-    /// Undoes a move that cannot finish. The next step chooses again.
+    /// Undoes a move that cannot finish, or that would drop a live replica and keep a dead one. The
+    /// next step chooses again.
     pub(super) fn undo_move(&self, partition: PartitionId) -> Option<Step> {
         let voters = self.observed.moving.get(&partition)?;
         let placed = self.placement.get(&partition)?;
@@ -102,12 +104,18 @@ impl Planner<'_> {
             case!("a move is undone for a dead target", !self.is_up(target));
             case!("a move is undone for a full target", self.is_up(target));
             target
-        } else if leaving.is_some_and(|it| self.is_up(it)) && self.live(placed) * 2 <= placed.len()
-        {
-            case!("a move is undone to keep a majority");
-            placed.iter().copied().find(|it| !self.is_up(*it))?
         } else {
-            return None;
+            let staying = leaving.filter(|it| self.is_up(*it))?;
+            let dead = placed.iter().copied().find(|it| !self.is_up(*it))?;
+            if self.live(placed) * 2 <= placed.len() {
+                case!("a move is undone to keep a majority");
+                dead
+            } else {
+                case!("a move is undone beside a dead replica");
+                let target = placed.iter().copied().find(|it| !voters.contains(it));
+                let fits = self.zone_excess(staying, &replaced(placed, dead, None)) == 0;
+                target.or_else(|| fits.then_some(dead))?
+            }
         };
         let replicas = replaced(placed, dropped, leaving);
         (!replicas.is_empty()).then_some((partition, replicas))
@@ -190,7 +198,9 @@ impl Planner<'_> {
         let mut obstacle = Obstacle::NoNode;
         let others = self.loads.keys().copied().filter(|it| !placed.contains(it));
         let fitting = others.filter(|node| {
-            let is_zone_full = dead.is_some() && self.zone_excess(*node, &staying) > 0;
+            let is_zone_full = dead.is_some()
+                && self.standby != Some(*node)
+                && self.zone_excess(*node, &staying) > 0;
             let found = is_zone_full.then_some(Obstacle::Zone);
             let found = found.or_else(|| self.shortage(*node, partition));
             obstacle = obstacle.min(found.unwrap_or(obstacle));
@@ -198,6 +208,7 @@ impl Planner<'_> {
         });
         let best = fitting.min_by_key(|node| {
             (
+                self.reluctance(*node),
                 self.zone_excess(*node, &staying),
                 self.observed.scrubbing.contains(node),
                 self.loads[node],
@@ -215,16 +226,18 @@ impl Planner<'_> {
             *load == self.placement.len() && self.room.budget(*other) <= self.room.budget(node)
         };
         let is_mirror = self.members.len() == self.factor && self.loads.iter().any(is_model);
-        self.room.shortage(node, partition, !is_mirror)
+        self.room
+            .shortage(node, partition, !is_mirror && self.standby != Some(node))
     }
 
     /// The replica to drop: one on a member that is down, else in the fullest zone, else on the
-    /// fullest member.
-    fn surplus(&self, placed: &[NodeId]) -> Option<NodeId> {
+    /// fullest member. The standby keeps its own.
+    pub(super) fn surplus(&self, placed: &[NodeId]) -> Option<NodeId> {
         placed.iter().copied().max_by_key(|node| {
             let in_zone = self.state.zones.count_with(*node, placed.iter().copied());
             (
                 Reverse(self.is_up(*node)),
+                self.reluctance(*node),
                 self.observed.unreachable.contains(node),
                 in_zone.max(1),
                 self.loads.get(node),

@@ -22,6 +22,7 @@ struct Model {
     voters: BTreeMap<PartitionId, BTreeSet<NodeId>>,
     overdue: BTreeSet<NodeId>,
     scrubbing: BTreeSet<NodeId>,
+    standby: Option<NodeId>,
     /// The disk space of each partition.
     sizes: BTreeMap<PartitionId, u64>,
     copies: usize,
@@ -77,6 +78,7 @@ impl Model {
             state,
             overdue: BTreeSet::new(),
             scrubbing: BTreeSet::new(),
+            standby: None,
             sizes: BTreeMap::new(),
             copies: 0,
         }
@@ -119,6 +121,11 @@ impl Model {
         let mut observed = Observed {
             overdue: self.overdue.clone(),
             scrubbing: self.scrubbing.clone(),
+            standbys: self
+                .standby
+                .into_iter()
+                .filter(|it| self.state.is_up(*it))
+                .collect(),
             ..Observed::default()
         };
         for (partition, voters) in &self.voters {
@@ -180,6 +187,16 @@ impl Model {
         }
     }
 
+    fn join(&mut self, node: NodeId) {
+        let member = Member {
+            id: node,
+            cluster_addr: node.to_string(),
+            state: MemberState::Up,
+            ..self.state.members[&NodeId(0)].clone()
+        };
+        self.state.join(member, None, Version::NEWEST);
+    }
+
     fn set_state(&mut self, node: NodeId, state: MemberState) {
         self.state.members.get_mut(&node).unwrap().state = state;
     }
@@ -206,6 +223,14 @@ impl Model {
         let live_before = self.live(before.intersection(voters));
         assert!(
             self.live(&after) >= live_before.min(self.factor()),
+            "{step}"
+        );
+        let standby = self
+            .standby
+            .filter(|it| state.is_up(*it) && self.factor() > 1);
+        let has_standby = |nodes: &BTreeSet<NodeId>| standby.is_some_and(|it| nodes.contains(&it));
+        assert!(
+            has_standby(&after) || !has_standby(&(&before & voters)),
             "{step}"
         );
         let added = Vec::from_iter(&(&after - &before) - voters);
@@ -242,10 +267,16 @@ impl Model {
         };
         let in_zone = state.zones.count_with(target, after.iter().copied());
         let per_zone_max = state.zones.per_zone_max(&members, self.factor());
-        assert!(in_zone <= per_zone_max, "{step}");
+        assert!(in_zone <= per_zone_max || standby == Some(target), "{step}");
         if !state.is_up(left) {
             assert!(self.overdue.contains(&left), "{step}");
             assert!(!self.are_too_many_down(), "a storm: {step}");
+        } else {
+            assert_eq!(
+                self.live(&after),
+                after.len(),
+                "a dead replica stays: {step}"
+            );
         }
     }
 
@@ -360,6 +391,30 @@ fn any_cluster_heals_as_far_as_zones_and_room_allow() {
 }
 
 #[test]
+fn a_standby_ends_with_every_partition_and_leads_none() {
+    let zones = prop_oneof!["-{3,20}", "a{2,9}b", "[a-e-]{3,20}"];
+    let events = prop::collection::vec(any_event(), 0..12);
+    for_all(
+        128,
+        (zones, 1..17_u16, 2..=5_u8, events),
+        |(zones, partitions, factor, mut events)| {
+            events.retain(|it| !matches!(it, Event::Remove(_) | Event::SetFactor(1)));
+            let mut model = Model::new(&zones, partitions, factor);
+            let standby = NodeId(zones.len() as u64 - 1);
+            model.standby = Some(standby);
+            model.run(&events);
+            (0..20).for_each(|node| model.handle(Event::Return(node)));
+            model.settle();
+
+            model.check_end();
+            for placed in model.state.placement.values() {
+                assert!(placed[1..].contains(&standby), "{placed:?}");
+            }
+        },
+    );
+}
+
+#[test]
 fn three_nodes_move_nothing() {
     let events = prop::collection::vec(any_event(), 1..24);
     for_all(64, ("[ab-]{3}", events), |(zones, mut events)| {
@@ -433,6 +488,22 @@ fn a_move_chooses_again_when_its_target_dies_or_is_full() {
         }
         model.settle();
         assert_eq!(model.loads(), [0, 1, 1, 0, 1, 0, 0, 0]);
+    }
+}
+
+#[test]
+fn a_new_node_takes_the_place_of_the_dead_one_even_if_that_dies_during_a_move() {
+    for dies_first in [true, false] {
+        let mut model = Model::new("---", 8, 3);
+        model.join(NodeId(3));
+        if !dies_first {
+            model.take_steps();
+            assert_eq!(model.loads(), [8, 8, 7, 1]);
+        }
+        model.run(&[Event::Die(0), Event::Settle]);
+        assert_eq!(model.loads(), [8, 8, 8, 0]);
+        model.run(&[Event::Wait, Event::Settle]);
+        assert_eq!(model.loads(), [0, 8, 8, 8]);
     }
 }
 

@@ -12,7 +12,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::streams::Sequence;
 use crate::partition::archive::history_quota::{Charge, HistoryQuota};
-use crate::partition::{AppendAnswer, Outcome, PartitionState, PendingErasure};
+use crate::partition::{AppendAnswer, Outcome, PartitionState, PendingErasure, Rejection};
 use crate::record::{is_archive_only, skim};
 use crate::wire::{Wire, finish, read, read_bool, read_u32, read_u64};
 use crate::{DecodeError, Erasure, NodeIncarnation, Position, Publish, Reach, Record, Version};
@@ -182,6 +182,13 @@ impl PartitionState {
                 self.apply_record(index, ordinal, append.stream, record, bytes, &mut outcome);
             }
             finish(&rest, "batch")?;
+        }
+        if self.limits.is_disk_short {
+            // The rules know only their headroom, and not its cause.
+            let rejections = outcome.rejected.iter_mut().map(|(_, why)| why);
+            rejections
+                .filter(|why| **why == Rejection::MemoryFull)
+                .for_each(|why| *why = Rejection::DiskFull);
         }
         let skipped = outcome.skipped();
         if !skipped.is_empty() {

@@ -79,10 +79,12 @@ pub enum Rejection {
     MemoryFull = 7,
     /// The index of queued messages has reached its ceiling.
     IndexFull = 8,
+    /// As [`MemoryFull`](Self::MemoryFull), because the disks are short of space. Since data format 10.
+    DiskFull = 9,
 }
 
 impl Rejection {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::OriginalErased,
         Self::Outdated,
         Self::ErasuresFull,
@@ -91,6 +93,7 @@ impl Rejection {
         Self::HistoryQuota,
         Self::MemoryFull,
         Self::IndexFull,
+        Self::DiskFull,
     ];
 }
 

@@ -26,11 +26,12 @@ impl PartitionCommand {
 
 formats! {
     struct PartitionLimits {
-        sessions_max, retained_max, retained_bytes_max, outbox_bytes_max, keys_max, memory, weights
+        sessions_max, retained_max, retained_bytes_max, outbox_bytes_max, keys_max, memory, weights, is_disk_short
     } with (
         Version::IDEMPOTENCY_KEYS.when(*keys_max < u64::MAX),
         Version::MEMORY_CEILING.when(memory.is_some()),
-        Version::MEMORY_WEIGHTS.when(*weights != MemoryWeights::default())
+        Version::MEMORY_WEIGHTS.when(*weights != MemoryWeights::default()),
+        Version::DISK_CEILING.when(*is_disk_short)
     )
 }
 

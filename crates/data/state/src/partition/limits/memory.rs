@@ -162,6 +162,15 @@ impl PartitionState {
 
     /// The bytes that a record may add. Its rule decides which of its effects count as growth.
     pub(crate) fn headroom(&mut self, stream: NodeIncarnation, record: &Record) -> Headroom {
+        let in_memory = self.headroom_in_memory(stream, record);
+        if !self.limits.is_disk_short || self.payer_of(stream, record).is_none() {
+            return in_memory;
+        }
+        let as_replacement = self.slight_growth_of(record).max(self.credit_for(record));
+        Headroom(in_memory.0.min(as_replacement))
+    }
+
+    fn headroom_in_memory(&mut self, stream: NodeIncarnation, record: &Record) -> Headroom {
         let Some(share) = self.limits.memory else {
             return Headroom::UNLIMITED;
         };

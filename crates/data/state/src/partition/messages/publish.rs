@@ -366,7 +366,10 @@ impl MessageHandler<'_> {
         if !publish.head().changes_retained() {
             return Ok(());
         }
-        if self.retained.is_outdated(at, publish, self.clearings) {
+        if self
+            .retained
+            .is_outdated(at, publish, self.clearings, self.version)
+        {
             magpie_failpoint::case!("a retained message commits after a newer one");
             return Ok(());
         }
@@ -395,7 +398,7 @@ impl MessageHandler<'_> {
             }
             RetainOutcome::Done | RetainOutcome::Full | RetainOutcome::MemoryFull => {}
         }
-        if let Some(write) = LastWrite::of(at, publish) {
+        if let Some(write) = LastWrite::of(at, publish, self.version) {
             self.clearings
                 .note(topic, write, self.clock_ms, self.limits, self.changed);
         }

@@ -180,9 +180,10 @@ impl RetainedMessages {
         position: Position,
         publish: &Publish,
         clearings: &Clearings,
+        version: Version,
     ) -> bool {
         let late = publish.extensions.seen_index;
-        let Some(late) = late.and_then(|_| LastWrite::of(position, publish)) else {
+        let Some(late) = late.and_then(|_| LastWrite::of(position, publish, version)) else {
             return false;
         };
         let topic = &publish.message.topic;
@@ -191,7 +192,7 @@ impl RetainedMessages {
             Some(known) if !may_be_outdated_by(publish, known.position()) => None,
             Some(known) => known
                 .read()
-                .and_then(|it| LastWrite::of(it.position, &it.publish)),
+                .and_then(|it| LastWrite::of(it.position, &it.publish, version)),
             None => clearings.last_write(topic),
         };
         last.is_some_and(|last| last.outdates(late, publish))

@@ -6,13 +6,13 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 use magpie_codec::TopicName;
 use sha2::{Digest as _, Sha256};
 
 use crate::partition::{Changed, PartitionLimits, table};
-use crate::wire::{Wire, layout, read_whole};
-use crate::{DecodeError, Position, Publish};
+use crate::wire::{Decoded, Wire, put_some, read, read_if, read_whole};
+use crate::{DecodeError, Epoch, Position, Publish, Version};
 
 /// A clearing is remembered for this long, by the partition's clock. All replicas must use the same
 /// value, as for the following constants.
@@ -32,28 +32,40 @@ pub(crate) struct LastWrite {
     stamp: u64,
     /// A checksum of the publisher's client id.
     client: u32,
+    /// The publisher's connection. Since data format 10.
+    epoch: Option<Epoch>,
 }
 
-layout! { struct LastWrite { position, stamp, client } }
-
 impl LastWrite {
-    /// Returns `None` for a write without a stamp, such as a will, which outdates no other.
-    pub(crate) fn of(position: Position, publish: &Publish) -> Option<Self> {
+    /// A write without a stamp, such as a will, outdates only those of its client's earlier
+    /// connections. Before data format 10, it outdates none, and the result is `None`.
+    pub(crate) fn of(position: Position, publish: &Publish, version: Version) -> Option<Self> {
+        let epoch = (version >= Version::PARKED_RETAINED).then_some(publish.epoch);
         Some(Self {
             position,
-            stamp: publish.extensions.retained_stamp?,
+            stamp: publish
+                .extensions
+                .retained_stamp
+                .or_else(|| epoch.map(|_| 0))?,
             client: crc32fast::hash(publish.client.0.as_bytes()),
+            epoch,
         })
     }
 
     /// Whether `late`, which commits after this write, is the older of the two.
     ///
-    /// The stamps decide only if the order is not certain without clocks. It is certain if the
-    /// node of `late` had seen this write in the log, and between the writes of one client.
+    /// The clocks of two nodes decide only if the order is not certain without them. It is certain
+    /// if the node of `late` had seen this write in the log, and between the writes of one client.
+    /// Those can commit in another order only after an outage, during which their nodes kept them.
     pub(super) fn outdates(self, late: Self, publish: &Publish) -> bool {
         // All messages of the HTTP API have the empty client id.
         let is_same_client = late.client == self.client && !publish.client.0.is_empty();
-        may_be_outdated_by(publish, self.position) && !is_same_client && late.stamp < self.stamp
+        let is_older = if is_same_client {
+            self.epoch.is_some() && (late.epoch, late.stamp) < (self.epoch, self.stamp)
+        } else {
+            late.stamp < self.stamp
+        };
+        is_older && may_be_outdated_by(publish, self.position)
     }
 }
 
@@ -81,7 +93,29 @@ struct Clearing {
     at_ms: u64,
 }
 
-layout! { struct Clearing { write, at_ms } }
+impl Wire for Clearing {
+    fn put(&self, out: &mut impl BufMut) {
+        self.write.position.put(out);
+        self.write.stamp.put(out);
+        self.write.client.put(out);
+        self.at_ms.put(out);
+        put_some(out, self.write.epoch.as_ref());
+    }
+
+    fn read(buf: &mut Bytes, what: &'static str) -> Decoded<Self> {
+        let position = read(buf, what)?;
+        let stamp = read(buf, what)?;
+        let client = read(buf, what)?;
+        let at_ms = read(buf, what)?;
+        let write = LastWrite {
+            position,
+            stamp,
+            client,
+            epoch: read_if(!buf.is_empty(), buf, what)?,
+        };
+        Ok(Self { write, at_ms })
+    }
+}
 
 impl Clearings {
     pub(crate) fn is_empty(&self) -> bool {

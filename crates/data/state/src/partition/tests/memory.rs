@@ -192,6 +192,45 @@ fn each_kind_stops_at_the_ceiling_and_a_light_user_at_the_reserve() {
 }
 
 #[test]
+fn a_disk_that_is_short_refuses_all_growth_with_or_without_a_share_of_memory() {
+    for memory in [None, Some(MemoryShare::equal(1 << 30))] {
+        let mut replica = with_sessions();
+        assert!(accepts(&mut replica, retained(LIGHT, "status", 6)));
+        let set_short = |replica: &mut Replica, is_disk_short| {
+            replica.apply(&PartitionCommand::SetLimits(PartitionLimits {
+                memory,
+                is_disk_short,
+                ..PartitionLimits::default()
+            }));
+        };
+
+        set_short(&mut replica, true);
+        for kind in 0..KINDS {
+            let record = growth(&replica, kind, LIGHT, 0);
+            assert_eq!(
+                replica.send(A1, &[record]).rejected,
+                [(0, Rejection::DiskFull)],
+                "{kind}"
+            );
+        }
+        for record in [
+            attach(LIGHT, LIGHT, 60, 100),
+            attach(LIGHT, "clean", 0, 100),
+            retained(LIGHT, "status", 7),
+            retained(LIGHT, "status", 0),
+        ] {
+            assert!(accepts(&mut replica, record));
+        }
+
+        set_short(&mut replica, false);
+        for kind in 0..KINDS {
+            let record = growth(&replica, kind, LIGHT, 0);
+            assert!(accepts(&mut replica, record));
+        }
+    }
+}
+
+#[test]
 fn a_state_above_its_ceiling_keeps_working_and_recovers() {
     let mut replica = overfull();
     let known = growth(&replica, 5, HEAVY, 0);

@@ -77,6 +77,34 @@ fn a_slow_clock_loses_no_write_whose_order_is_certain() {
 }
 
 #[test]
+fn the_writes_of_one_client_keep_their_order_however_they_commit() {
+    let of = |epoch, stamp: Option<u64>, payload| {
+        let mut write = write("device", 0, payload);
+        write.epoch = Epoch(epoch);
+        write.extensions.retained_stamp = stamp;
+        write
+    };
+    for payload in ["first", ""] {
+        for (first, late, is_outdated) in [
+            ((1, Some(20)), (1, 10), true),
+            ((1, Some(20)), (1, 30), false),
+            // The clocks of two nodes do not matter.
+            ((2, Some(20)), (1, 30), true),
+            ((1, Some(20)), (2, 10), false),
+            // These are wills.
+            ((2, None), (1, 10), true),
+            ((1, None), (2, 10), false),
+        ] {
+            let mut replica = Replica::of_version(Version::PARKED_RETAINED);
+            commit(&mut replica, of(first.0, first.1, payload));
+            let value = commit(&mut replica, behind(of(late.0, Some(late.1), "late"), 0));
+            let expected = if is_outdated { payload } else { "late" };
+            assert_eq!(value, expected, "{late:?} after {first:?}");
+        }
+    }
+}
+
+#[test]
 fn clearings_are_bounded_in_time_and_number() {
     let late = || behind(write("device", 10, "state"), 0);
     let mut replica = Replica::configured();

@@ -146,6 +146,7 @@ impl ProgressTracker {
         partition: PartitionId,
         floors: &[Position],
         passed: &[Position],
+        has_lease: impl Fn() -> bool,
     ) -> Changes {
         let busy = std::mem::take(&mut *self.lock(partition).busy.lock());
         let mut changes = Changes::default();
@@ -155,7 +156,7 @@ impl ProgressTracker {
             }
             let mut sessions = self.lock(partition);
             for number in step {
-                sessions.visit(*number, floors, passed, &mut changes);
+                sessions.visit(*number, floors, passed, &has_lease, &mut changes);
             }
         }
         changes.has_cohort = self.lock(partition).in_cohort > 0;
@@ -189,6 +190,7 @@ impl Sessions {
         number: u64,
         floors: &[Position],
         passed: &[Position],
+        has_lease: impl Fn() -> bool,
         changes: &mut Changes,
     ) {
         let Some(TrackedSession {
@@ -221,7 +223,7 @@ impl Sessions {
                     .extend((!was_in_cohort).then(|| (client.clone(), epoch)));
                 *reported = ReportedAs::InCohort;
             } else if let Some(cursors) =
-                mailbox.with_queue(|queue| queue.cursors(|it| at(passed, it)))
+                mailbox.with_queue(|queue| queue.cursors(|it| at(passed, it), has_lease))
                 && !matches!(reported, ReportedAs::Own(Some(known)) if *known == cursors)
             {
                 changes.laggards.push(laggard(cursors.clone()));
@@ -291,7 +293,7 @@ mod tests {
         let (tracker, handle) = (ProgressTracker::new(1), subscriber(1));
         let report = async |index| {
             let floors = [Position::end_of(index)];
-            let it = tracker.changes(PARTITION, &floors, &floors).await;
+            let it = tracker.changes(PARTITION, &floors, &floors, || true).await;
             let to_visit = tracker.lock(PARTITION).busy.lock().len();
             (it.joined.len(), it.laggards.len(), it.has_cohort, to_visit)
         };
@@ -318,7 +320,7 @@ mod tests {
         let handles = Vec::from_iter((0..=CROWD as u64).map(subscriber));
         handles.iter().for_each(|it| tracker.add(it));
         while !tracker
-            .changes(PARTITION, &floors(1), &floors(1))
+            .changes(PARTITION, &floors(1), &floors(1), || true)
             .await
             .joined
             .is_empty()

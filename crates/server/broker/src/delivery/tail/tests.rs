@@ -109,7 +109,7 @@ impl World {
         let positions = &self.subscribers.positions;
         let cursors = handle
             .mailbox
-            .with_queue(|queue| queue.cursors(|partition| positions.passed(partition)));
+            .with_queue(|queue| queue.cursors(|partition| positions.passed(partition), || true));
         let [Cursor { floor, .. }] = <[Cursor; 1]>::try_from(cursors.unwrap()).unwrap();
         floor
     }
