@@ -3,12 +3,12 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use magpie_node::config::{Layers, NodeConfig};
-use magpie_node::{Error, Handle, Metrics, Node, Status, Stop};
+use magpie_node::{Error, Handle, Memory, MemorySample, Metrics, Node, Status, Stop};
 use tokio::sync::oneshot;
 
 use crate::certificates;
@@ -22,6 +22,8 @@ use crate::story::{count, tell};
 pub(crate) const MQTT_PORT: u16 = 1883;
 pub(crate) const HTTP_PORT: u16 = 9883;
 pub(crate) const CLUSTER_PORT: u16 = 7883;
+/// The limit of a node in a plan that [has one](Plan::has_memory_limit).
+pub(crate) const MEMORY_BYTES: u64 = 1 << 20;
 /// The settings of the section `cluster` that plans use, and that are not cluster-wide.
 const NEEDED_IN_FILES: [&str; 3] = ["cluster.down_after", "cluster.log_hold", PAUSE_MAX.0];
 /// The cluster secret, the API token and the secret of tokens.
@@ -46,6 +48,10 @@ pub(crate) struct Machine {
     pub(crate) has_short_log: Cell<bool>,
     /// Whether its node belongs to the cluster, or is joining it.
     pub(crate) is_in_use: Cell<bool>,
+    /// Whether its node is a standby. It is then a member, although it is not in use.
+    pub(crate) is_standby: bool,
+    /// The memory that its node measures, if the plan [has a limit](Plan::has_memory_limit).
+    pub(crate) used_bytes: Option<Arc<AtomicU64>>,
     pub(crate) is_mounted: Cell<bool>,
     /// While the node is expected to stop for a rollback, how often it has.
     pub(crate) fenced_starts: Cell<Option<u32>>,
@@ -116,6 +122,10 @@ impl Machine {
             let slow_after = format!("{}ms", 2 * (plan.round_trip_ms() + plan.latency_max_ms));
             settings.insert("cluster.slow_after".into(), slow_after);
         }
+        let is_standby = plan.has_standby && index == plan.nodes;
+        if is_standby {
+            settings.insert("standby".into(), "true".into());
+        }
         let wrong_clock = plan.wrong_clock.filter(|it| it.0 == index);
         Self {
             skew_ms: Arc::new(wrong_clock.map_or(0, |it| it.1).into()),
@@ -128,6 +138,8 @@ impl Machine {
             held_down: Cell::new(plan.is_imported.into()),
             has_short_log: Cell::default(),
             is_in_use: Cell::new(index < plan.nodes),
+            is_standby,
+            used_bytes: plan.has_memory_limit.then(Arc::default),
             is_mounted: Cell::new(true),
             fenced_starts: Cell::default(),
             is_clone: Cell::default(),
@@ -142,6 +154,10 @@ impl Machine {
         lock(&self.running.borrow().as_ref()?.reports)
             .handle
             .clone()
+    }
+
+    pub(crate) const fn is_member(&self) -> bool {
+        self.is_in_use.get() || self.is_standby
     }
 
     /// Whether its node runs, and has not been asked to stop.
@@ -202,7 +218,7 @@ impl Machine {
     pub(crate) fn supervise(&self) -> Result<(), Error> {
         let reports = self.running.borrow().as_ref().map(|it| it.reports.clone());
         match reports.map(|it| lock(&it).exit.take()) {
-            None if self.held_down.get() == 0 && self.is_in_use.get() => self.start(),
+            None if self.held_down.get() == 0 && self.is_member() => self.start(),
             None if self.is_clone.get() => self.start(),
             None | Some(None) => {}
             Some(Some(exit)) => {
@@ -242,7 +258,8 @@ impl Machine {
             .borrow()
             .iter()
             .fold(layers, |all, (key, value)| all.with(key, value));
-        let config = NodeConfig::load(&layers).expect("valid settings");
+        let mut config = NodeConfig::load(&layers).expect("valid settings");
+        let used_bytes = self.used_bytes.clone();
         let process = Process::new(
             self.index,
             Arc::clone(&self.disk),
@@ -256,6 +273,16 @@ impl Machine {
         }));
         let metrics = self.metrics.clone();
         spawn(process, move || {
+            if let Some(used_bytes) = used_bytes {
+                let measure = move || {
+                    Some(MemorySample {
+                        used_bytes: used_bytes.load(Relaxed),
+                        kernel_bytes: 0,
+                    })
+                };
+                config.cluster.memory_max = Some(MEMORY_BYTES);
+                config.http.memory = Memory::start(MEMORY_BYTES, measure).expect("a thread");
+            }
             let mut builder = tokio::runtime::Builder::new_current_thread();
             if meter::is_instrumented() {
                 builder.event_interval(1);

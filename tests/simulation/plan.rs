@@ -86,6 +86,12 @@ pub(crate) struct Plan {
     /// The zone of each machine; empty if they have none.
     #[serde(default)]
     pub(crate) zones: Vec<usize>,
+    /// Whether the last machine is a standby. `generate/standby.rs` lists the faults that may then occur.
+    #[serde(default)]
+    pub(crate) has_standby: bool,
+    /// Whether the nodes have a small limit of memory, and measure what the steps tell them.
+    #[serde(default)]
+    pub(crate) has_memory_limit: bool,
     pub(crate) settings: BTreeMap<String, String>,
     /// The groups of [sizes](magpie_failpoint::Size) that are tiny.
     pub(crate) tiny: Vec<String>,

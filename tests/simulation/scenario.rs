@@ -9,8 +9,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::check;
 use crate::plan::{
-    Action, EXPIRE_WITHIN, Fault, GROUPS, Leave, OPEN_CHATS, REBUILD_AFTER, Role, Sources, Step,
-    USERS,
+    Action, EXPIRE_WITHIN, Fault, GROUPS, Leave, OPEN_CHATS, REBUILD_AFTER, Role, Step, USERS,
 };
 use crate::record::{At, Record, Violation};
 use crate::story::{count, tell};
@@ -19,7 +18,7 @@ use crate::workload::backups;
 use crate::workload::device::Device;
 use crate::workload::{
     backend, cached_device, changes, deletions, faults, healing, import, last_state, moderator,
-    other_broker, receiver, rollback, sensors, settings, switches, teardown,
+    other_broker, receiver, rollback, sensors, settings, standby, switches, teardown,
 };
 use crate::world::World;
 
@@ -116,7 +115,7 @@ async fn set_up(world: &Rc<World>) -> Result<Vec<Device>, Violation> {
 
 async fn follow_plan(world: &Rc<World>, devices: &[Device]) -> Result<(), Violation> {
     let (began, mut faults, mut calls) = (Instant::now(), JoinSet::new(), JoinSet::new());
-    let restores_backup = |step: &Step| matches!(step, Step::Fault(Fault::Restore { sources, .. }, _) if *sources != Sources::AllDirectories);
+    let restores_backup = |step: &Step| matches!(step, Step::Fault(Fault::Restore { sources, .. }, _) if sources.has_backup());
     // Dropping the set ends the schedule.
     let mut schedule = JoinSet::new();
     if world.plan.steps.iter().any(|it| restores_backup(&it.1)) {
@@ -139,6 +138,11 @@ async fn follow_plan(world: &Rc<World>, devices: &[Device]) -> Result<(), Violat
     {}
     tell("operator", "all faults have ended");
     world.all_ready().await?;
+    if world.plan.has_standby {
+        world
+            .within("the standby catches up", Box::pin(standby::check(world)))
+            .await??;
+    }
     if world.plan.settings.contains_key(REBUILD_AFTER) {
         let checking = Box::pin(healing::check(world));
         world.within("the placement settles", checking).await??;

@@ -148,6 +148,11 @@ impl World {
         self.machines.iter().filter(|it| it.is_in_use.get())
     }
 
+    /// The machines that are in use, and the standby.
+    pub(crate) fn members(&self) -> impl Iterator<Item = &Machine> {
+        self.machines.iter().filter(|it| it.is_member())
+    }
+
     /// As a load balancer without health checks would choose.
     pub(crate) fn any_node(&self) -> usize {
         self.choose_node(&mut self.rng.borrow_mut())

@@ -29,7 +29,7 @@ pub(crate) fn disks(world: &World, before: At) -> Result<(), Violation> {
             || (record.expired(record.message(*id)) < before && !rejects(&record.plan, *id))
     };
     let has_any = record.all_messages().any(|it| is_erased(&it.0));
-    for machine in world.nodes().filter(|_| has_any) {
+    for machine in world.members().filter(|_| has_any) {
         count("check: a disk is searched");
         for file in machine.disk.files() {
             let content = std::fs::read(machine.disk.root.join(&file)).expect("a readable file");
@@ -57,11 +57,11 @@ pub(crate) async fn leftovers(world: &World, within: Duration) -> Result<(), Vio
         }
         sleep(within / 24).await;
     }
-    for machine in world.nodes() {
+    for machine in world.members() {
         machine.held_down.update(|it| it + 1);
         machine.kill();
     }
-    for machine in world.nodes() {
+    for machine in world.members() {
         let dir = machine.disk.root.clone();
         let inspected = machine
             .run_tool(move || magpie_restore::inspect(&dir))
@@ -110,7 +110,7 @@ async fn leftover(world: &World, have_keys_ended: bool) -> Result<Option<String>
             )));
         }
     }
-    for machine in world.nodes() {
+    for machine in world.members() {
         let status = Request::new("GET", "status")
             .ask(machine.index)
             .await

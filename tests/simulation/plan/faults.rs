@@ -94,6 +94,13 @@ pub(crate) enum Fault {
     /// `memory budget`, and a plan without devices or other steps. With several partitions, one
     /// borrows from the others.
     Ceiling,
+    /// Idle clients fill one node's memory, which then also holds memory that no estimate explains,
+    /// and dies. It needs three nodes [with a limit](super::Plan::has_memory_limit), and a plan without
+    /// devices or other steps.
+    Crowd,
+    /// A user joins a chat while the node of its session is set aside and frozen. It needs three nodes and
+    /// [access](super::Plan::has_access), and occurs only once in a plan.
+    MissedJoin(usize),
     /// A whole rebalance, in a plan without devices.
     ObservedRebalance,
     /// A traced user discards a queue.
@@ -244,4 +251,12 @@ pub(crate) enum Sources {
     BackupAndSurvivor,
     /// Nothing is lost, so sessions are resumed.
     AllDirectories,
+    /// The directory of the [standby](super::Plan::has_standby), which is cut off for the fault's duration before.
+    Standby,
+}
+
+impl Sources {
+    pub(crate) const fn has_backup(self) -> bool {
+        matches!(self, Self::Backup | Self::BackupAndSurvivor)
+    }
 }

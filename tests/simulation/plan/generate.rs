@@ -7,6 +7,7 @@ mod healing;
 mod memberships;
 mod outcasts;
 mod shape;
+mod standby;
 mod switches;
 
 use std::collections::BTreeMap;
@@ -196,10 +197,12 @@ impl Plan {
         it.maybe_add_erasures();
         it.maybe_add_receipts();
         it.maybe_add_channels();
+        it.maybe_add_missed_join();
         it.maybe_add_sensors();
         it.maybe_add_logouts();
         it.maybe_let_time_pass();
         it.maybe_end_with_stale_reads();
+        it.maybe_add_standby();
         it.draw_switches();
         it.maybe_fill_memory_instead();
         it.plan
@@ -287,6 +290,8 @@ impl Generator {
             has_texts: has_chats,
             has_backup_parts: rng.bool(),
             is_imported: false,
+            has_standby: false,
+            has_memory_limit: false,
             has_sensors: false,
             flags_chats: false,
             switches: Vec::new(),

@@ -21,6 +21,8 @@ pub(crate) enum Event {
     Return,
     /// The operator removes the dead nodes that hold no replica any more.
     Remove,
+    /// A node starts on the spare machine.
+    Join,
     SetFactor(usize),
     /// Other files nearly fill the disk of the node with the fewest replicas.
     Cramp,

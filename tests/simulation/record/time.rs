@@ -28,6 +28,13 @@ impl At {
         Self { time, number }
     }
 
+    pub(crate) const fn minus(self, time: Duration) -> Self {
+        Self {
+            time: self.time.saturating_sub(time),
+            ..self
+        }
+    }
+
     pub(crate) const fn plus_s(self, seconds: u32) -> Self {
         let time = self
             .time

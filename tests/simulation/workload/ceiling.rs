@@ -247,6 +247,7 @@ async fn fill_index(world: &World) -> anyhow::Result<()> {
 }
 
 /// A node with a nearly full disk stores no retained QoS 0 message, but removes the outdated one.
+/// With a second such node, sessions are resumed, but none begins.
 async fn fill_disk(world: &World) -> anyhow::Result<()> {
     let mut light = Publisher::connect(0, LIGHT).await?;
     light.retain(READING, "1").await?;
@@ -259,8 +260,26 @@ async fn fill_disk(world: &World) -> anyhow::Result<()> {
     device.send_retained(READING, "2", QoS::AtMostOnce).await?;
     device.disconnect().await;
     let values = canary::retained_values(1, READING).await?;
-    disk.leave_free(None);
     ensure!(values.is_empty(), "a full disk leaves {values:?}");
+
+    Canary::resume(VICTIM, "early", LIGHT)
+        .await?
+        .disconnect()
+        .await;
+    world.machines[1].disk.leave_free(Some(100 << 20));
+    sleep(2 * QUIET).await;
+    let late = Canary::resume(VICTIM, "late", LIGHT).await;
+    ensure!(
+        late.is_err_and(|it| it.to_string().contains("QuotaExceeded")),
+        "full disks accept a new session"
+    );
+    Canary::resume(VICTIM, "early", LIGHT)
+        .await?
+        .disconnect()
+        .await;
+    count("ceiling: full disks refuse a session");
+    world.nodes().for_each(|it| it.disk.leave_free(None));
+    delete_sessions(world, &[("early", VICTIM)]).await;
     while light.send(Kind::Plain, 1).await?.is_empty() {
         sleep(QUIET).await;
     }

@@ -34,7 +34,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         }
         _ => None,
     };
-    if matches!(fault, Fault::Restore { sources, .. } if sources != Sources::AllDirectories) {
+    if matches!(fault, Fault::Restore { sources, .. } if sources.has_backup()) {
         let span = backups::extend_chain(&world).await;
         backup = Some((world.backups.borrow().clone(), span));
         sleep(time).await;
@@ -65,6 +65,8 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::StaleReads
         | Fault::Greed
         | Fault::Ceiling
+        | Fault::Crowd
+        | Fault::MissedJoin(_)
         | Fault::ObservedRebalance
         | Fault::CleanStart
         | Fault::Erasures
@@ -150,7 +152,12 @@ pub(super) async fn apply(
         Fault::PowerLoss { node, in_sync } => lose_power(world, node, in_sync, time).await,
         Fault::Blackout => {
             let _ = timeout(DEATH_WITHIN, world.acknowledged.notified()).await;
-            join_all(world.nodes().map(|it| lose_power(world, it.index, 0, time))).await;
+            join_all(
+                world
+                    .members()
+                    .map(|it| lose_power(world, it.index, 0, time)),
+            )
+            .await;
         }
         Fault::Freeze(node) => freeze(&machines[node], time).await,
         Fault::StallDisk(node) => {
@@ -214,6 +221,8 @@ pub(super) async fn apply(
         }
         Fault::Greed => Box::pin(greed::observe(world)).await?,
         Fault::Ceiling => Box::pin(ceiling::observe(world)).await?,
+        Fault::Crowd => Box::pin(super::crowd::observe(world)).await?,
+        Fault::MissedJoin(node) => Box::pin(super::missed_join::observe(world, node)).await?,
         Fault::Revocations => Box::pin(permissions::observe(world, time)).await?,
         Fault::Logouts => Box::pin(logouts::observe(world)).await?,
         Fault::Fleet => Box::pin(fleet::observe(world)).await?,
@@ -285,12 +294,17 @@ pub(super) async fn apply(
             factor,
         } => {
             world.all_ready().await?;
+            let (backup, mut span) = backup.unzip();
+            if sources == Sources::Standby {
+                span = Some(Box::pin(super::standby::lose_site(world, time)).await?);
+            }
             operator::restore(
                 world,
                 sources,
                 (doubles_partitions, is_state_only),
                 factor,
                 backup,
+                span.unwrap_or_else(Span::begin),
             )
             .await?;
         }

@@ -4,7 +4,8 @@
 mod erased;
 pub(crate) mod factor;
 mod layout;
-mod outage;
+pub(super) mod outage;
+mod presence;
 mod rules;
 mod scheduled;
 mod stops;
@@ -130,6 +131,7 @@ impl<'a> Cluster<'a> {
                 }
                 Event::SetFactor(_) => {}
                 Event::Cramp => self.cramp(),
+                Event::Join => self.join(),
             }
             self.settle().await
         };
@@ -150,6 +152,14 @@ impl<'a> Cluster<'a> {
         {
             return Err(Violation::new(
                 "a lower factor drops the dead replicas first",
+                detail,
+            ));
+        }
+        if !self.has_mishap.get()
+            && let Some(detail) = self.rules().displaced(&before, &self.layout())
+        {
+            return Err(Violation::new(
+                "no live replica leaves while a dead one stays",
                 detail,
             ));
         }
@@ -432,6 +442,16 @@ impl<'a> Cluster<'a> {
         let death = self.dead.borrow_mut().remove(&node);
         if death.is_some_and(|it| it.is_unplugged) {
             restore_power(self.world, &self.world.machines[node]);
+        }
+    }
+
+    fn join(&self) {
+        let spare = &self.world.machines[self.world.plan.nodes];
+        if !self.dead().contains(&spare.index) && !spare.is_in_use.replace(true) {
+            self.disturbed.set(Instant::now());
+            if !self.dead().is_empty() {
+                count("healing: a node joins beside a dead one");
+            }
         }
     }
 

@@ -87,7 +87,7 @@ pub(super) async fn await_redundancy(world: &World) {
         for node in world.nodes().map(|it| it.index) {
             let answer = async |path| Request::new("GET", path).ask(node).await;
             let has_all =
-                |it: Value| it["nodes"].as_array().map(Vec::len) == Some(world.nodes().count());
+                |it: Value| it["nodes"].as_array().map(Vec::len) == Some(world.members().count());
             is_redundant = is_redundant
                 && answer("/syncedz").await.is_some()
                 && answer("/stoppablez").await.is_some()
@@ -122,17 +122,17 @@ pub(super) async fn unmount(world: &World, time: Duration) -> Result<(), Violati
     })
 }
 
-/// Loses the whole cluster, and follows the recovery guide. `backup` is the chain with its last request.
+/// Loses the whole cluster, and follows the recovery guide. The sources have everything that precedes `span`.
 pub(super) async fn restore(
     world: &World,
     sources: Sources,
     (doubles_partitions, is_state_only): (bool, bool),
     factor: Option<usize>,
-    backup: Option<(Backups, Span)>,
+    backup: Option<Backups>,
+    span: Span,
 ) -> Result<(), Violation> {
     tell("operator", "the cluster is lost");
     count(format_args!("restore: {sources:?}"));
-    let span = backup.as_ref().map_or_else(Span::begin, |it| it.1);
     let is_lossy = sources != Sources::AllDirectories;
     let number = world.record.borrow().restores.len();
     world
@@ -141,18 +141,22 @@ pub(super) async fn restore(
         .restores
         .push(Restore { span, is_lossy });
     let (survivor, mut directories) = (world.any_node(), Vec::new());
-    for machine in world.nodes() {
+    for machine in world.members() {
         machine.held_down.update(|it| it + 1);
         machine.kill();
         let old = machine.disk.root.with_extension(format!("old{number}"));
         machine.disk.set_aside(&old).expect("a movable directory");
-        let survives =
-            !is_lossy || (sources == Sources::BackupAndSurvivor && machine.index == survivor);
+        let survives = match sources {
+            Sources::Backup => false,
+            Sources::BackupAndSurvivor => machine.index == survivor,
+            Sources::AllDirectories => true,
+            Sources::Standby => machine.is_standby,
+        };
         directories.extend(survives.then_some(old));
     }
     // The first is among the seeds.
     let first = world.nodes().next().expect("a node");
-    let (target, backup) = (first.disk.root.clone(), backup.map(|it| it.0.into_source()));
+    let (target, backup) = (first.disk.root.clone(), backup.map(Backups::into_source));
     let partitions = world.partitions.get() * (1 + u32::from(doubles_partitions));
     world.partitions.set(partitions);
     factor.iter().for_each(|it| world.factor.restored(*it));
@@ -190,11 +194,11 @@ pub(super) async fn restore(
     if is_lossy {
         world.record.borrow_mut().reschedule(span);
     }
-    if sources == Sources::BackupAndSurvivor {
+    if matches!(sources, Sources::BackupAndSurvivor | Sources::Standby) {
         world.record.borrow_mut().repeat_wills(span);
     }
     world
-        .nodes()
+        .members()
         .for_each(|machine| machine.held_down.update(|it| it - 1));
     if world.plan.sink.is_some() {
         world.all_ready().await?;

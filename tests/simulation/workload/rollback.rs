@@ -11,7 +11,7 @@ use super::api::Request;
 use super::{backend, operator};
 use crate::machine::Machine;
 use crate::plan::{Call, OPEN_CHATS, Sources};
-use crate::record::Violation;
+use crate::record::{Span, Violation};
 use crate::story::{count, counts, tell};
 use crate::world::{CLIENTS, World};
 
@@ -105,7 +105,15 @@ pub(super) async fn of_majority(
     }
     intact.fenced_starts.set(None);
     world.rollbacks.update(|it| it + reports() - reported);
-    operator::restore(world, Sources::AllDirectories, (false, false), None, None).await
+    operator::restore(
+        world,
+        Sources::AllDirectories,
+        (false, false),
+        None,
+        None,
+        Span::begin(),
+    )
+    .await
 }
 
 /// No node has reported a rollback at any other time, such as after a power loss.

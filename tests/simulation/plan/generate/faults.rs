@@ -196,10 +196,17 @@ impl Generator {
         }
     }
 
-    /// Devices would be refused at the ceiling of memory, so one seed in fifty runs a stored plan
-    /// without them, with its own tiny sizes.
+    /// Devices would be refused at the ceiling of memory, and by a crowded node. So two seeds in fifty
+    /// run a stored plan without them.
     pub(super) fn maybe_fill_memory_instead(&mut self) {
-        if self.plan.seed % 50 == 49 {
+        if self.plan.seed % 50 == 24 {
+            let stored = include_str!("../../regressions/crowded-node-limits-the-others.json");
+            self.plan = crate::plan::Plan {
+                reaches: Default::default(),
+                seed: self.plan.seed,
+                ..serde_json::from_str(stored).expect("a plan")
+            };
+        } else if self.plan.seed % 50 == 49 {
             let stored = if self.plan.seed % 100 == 49 {
                 include_str!("../../regressions/full-index-loses-a-message.json")
             } else {
@@ -299,6 +306,17 @@ impl Generator {
         if plan.has_chats() && plan.seed % 4 < 2 && plan.steps.iter().any(disturbs) {
             let step = Step::Fault(Fault::Channels, plan.seed % 3 * 6000);
             plan.steps.insert(0, (0, step));
+        }
+    }
+
+    /// Plans without faults stay so, because the check freezes a node.
+    pub(super) fn maybe_add_missed_join(&mut self) {
+        let is_disturbed = self.is_disturbed();
+        let plan = &mut self.plan;
+        if plan.has_access && plan.nodes >= 3 && plan.seed.is_multiple_of(4) && is_disturbed {
+            let node = (plan.seed / 4) as usize % plan.nodes;
+            plan.steps
+                .insert(0, (0, Step::Fault(Fault::MissedJoin(node), 0)));
         }
     }
 

@@ -120,7 +120,7 @@ impl Generator {
         let die = self.pick(&[Event::Kill as fn(_) -> _, Event::Unplug]);
         let one = die(Victims::Replica(partition));
         let end = self.pick(&[Event::Return, Event::Return, Event::Remove]);
-        let events = match self.rng.u8(..12) {
+        let events = match self.rng.u8(..14) {
             0..3 if self.plan.nodes >= 5 => return vec![die(Victims::Majority(partition)).into()],
             3 if !self.plan.zones.is_empty() => vec![die(Victims::Zone(self.plan.zones[0])), end],
             3 | 4 => vec![die(Victims::OverAThird)],
@@ -132,6 +132,7 @@ impl Generator {
                 die(Victims::Tolerated(partition)),
                 Event::SetFactor(factor),
             ],
+            12 | 13 => vec![one, Event::Join, end],
             _ => vec![one, end],
         };
         let mut stages = Vec::from_iter(events.into_iter().map(Stage::from));

@@ -13,6 +13,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::layout::{Layout, Nodes};
+use super::presence::Presence;
 use super::scheduled::Scheduled;
 use crate::plan::{HOLD, HOLD_BYTES};
 use crate::record::Violation;
@@ -50,6 +51,7 @@ pub(super) struct Outage {
     /// It is offline at first, and connects during the outage.
     keeper: Option<Canary>,
     scheduled: Option<Scheduled>,
+    presence: Presence,
 }
 
 /// The topics, and the client ids of persistent sessions.
@@ -132,8 +134,10 @@ impl Outage {
             writer.publish(topic, "before").await?;
         }
         let scheduled = Scheduled::prepare(world, survivor, names.lost, names.healthy).await?;
+        let presence = Presence::prepare(world, victim, names.lost, names.healthy).await?;
         Ok(Self {
             names,
+            presence,
             scheduled,
             writer,
             _mover: mover,
@@ -157,6 +161,10 @@ impl Outage {
     ) -> Result<(), Violation> {
         let names = &self.names;
         try_join_all(survivors.iter().map(|it| names.use_node(world, *it))).await?;
+        self.presence
+            .observe(survivors)
+            .await
+            .map_err(violates(SERVES))?;
         let node = *survivors.last().expect("a survivor");
         let serving = async {
             let writing = connect(node, &names.writer, true);
@@ -193,8 +201,10 @@ impl Outage {
             names,
             writer,
             keeper,
+            presence,
             ..
         } = self;
+        presence.end(world).await.map_err(violates(RESUMES))?;
         drop((writer, keeper));
         for name in [names.keeper, names.mover, names.writer, names.stranded] {
             let deletion = Request::new("DELETE", format!("sessions/{name}"));
@@ -308,7 +318,7 @@ impl Names {
 }
 
 /// The user has the name of the client, and so its memberships are in the same partition.
-pub(super) async fn connect(
+pub(crate) async fn connect(
     node: usize,
     name: &str,
     is_persistent: bool,

@@ -54,6 +54,9 @@ impl Rules<'_> {
         if voters.len() < self.wanted() && others.any(|it| self.cramped != Some(*it)) {
             return Some(format!("has fewer than {} replicas", self.wanted()));
         }
+        if !voters.is_disjoint(&self.dead) {
+            return None;
+        }
         voters.intersection(&self.live).find_map(|&from| {
             let is_crowded = self.in_zone_of(from, voters) > self.per_zone_max();
             let is_better = |to: &usize| is_crowded || layout.load(*to) + 2 <= layout.load(from);
@@ -111,6 +114,20 @@ impl Rules<'_> {
         let live = |it: &Group| it.voters.intersection(&self.live).count();
         let mut groups = before.partitions.iter().zip(&after.partitions);
         let (old, new) = groups.find(|(old, new)| live(new) < live(old).min(self.factor))?;
+        Some(format!(
+            "the voters went from {} to {}",
+            names(&old.voters),
+            names(&new.voters)
+        ))
+    }
+
+    /// Describes a partition that has taken a replica from a running node, and kept one on a dead node.
+    pub(super) fn displaced(&self, before: &Layout, after: &Layout) -> Option<String> {
+        let mut groups = before.partitions.iter().zip(&after.partitions);
+        let (old, new) = groups.find(|(old, new)| {
+            !(&old.voters & &new.voters).is_disjoint(&self.dead)
+                && !(&old.voters - &new.voters).is_disjoint(&self.live)
+        })?;
         Some(format!(
             "the voters went from {} to {}",
             names(&old.voters),
