@@ -24,6 +24,7 @@ TUTORIAL = "tutorials/production.md"
 PUBLIC_NAME = "mqtt.example.com"
 FIRST_NODES = ["node1", "node2", "node3"]
 ALL_NODES = [*FIRST_NODES, "node4"]
+STANDBY = "standby1"
 PASSWORD = "correct-horse"
 # The packages are only downloaded, so the tutorial installs them. All machines share two cores, so the nodes allow for long stalls.
 IMAGE = r"""
@@ -93,7 +94,7 @@ def site(magpie):
         network = output(["docker", "network", "create", "--internal", f"magpie-outer-production-{os.getpid()}"]).strip()
         stack.callback(output, ["docker", "network", "rm", network])
         machines = {}
-        for name in ["desk", *ALL_NODES]:
+        for name in ["desk", *ALL_NODES, STANDBY]:
             aliases = [f"--network-alias={alias}" for alias in ([name, PUBLIC_NAME] if name in FIRST_NODES else [name])]
             machines[name] = stack.enter_context(Machine(image, name, shared, "--network", network, "--hostname", name, *aliases))
         machines["desk"].run(f"apt-get install --yes /shared/{package} && install -o anna /shared/{package} ~anna", seconds=300)
@@ -237,6 +238,17 @@ def test_the_certificates_are_renewed_without_a_restart(site):
     for node in FIRST_NODES:
         assert served(node) == site.type(f"cat renewed/{node}/server.pem") != site.type(f"cat cluster/{node}/server.pem")
     site.mosquitto("pub", PUBLIC_NAME, f"-u anna -P {PASSWORD} -t hello -m again")
+
+
+def test_a_standby_is_added_and_removed(site):
+    for commands in manual.blocks("guides/standby.md", "sh", "Set it up"):
+        site.type(commands)
+    wait_until("the standby is complete", 120, lambda: "complete as of" in site.type("cluster/ctl status"), every=1)
+    site.await_scrapes([*FIRST_NODES, STANDBY])
+    site.machines[STANDBY].run("systemctl stop magpie")
+    wait_until("the standby is down", 180, lambda: "1 down" in site.type("cluster/ctl status"), every=1)
+    site.type(f"cluster/ctl remove {STANDBY}")
+    wait_until("its replicas are rebuilt", 120, lambda: not re.search("^(replicas|alarm) ", site.type("cluster/ctl status"), re.MULTILINE), every=1)
 
 
 def test_a_node_is_added(site):

@@ -248,3 +248,41 @@ def test_deleting_the_data_ends_the_refusals(magpie, name, layout, restarts, log
             assert reader.receive(packets.PUBLISH).payload == b"kept"
         for member in cluster.nodes:
             assert "checkpoints are paused" not in member.log.read_text(), f"{member.name} has run out of space for its checkpoints"
+
+
+@pytest.mark.long
+def test_sessions_stop_at_the_reserve_and_deleting_them_frees_the_disk(magpie):
+    def begin_session(name):
+        """Returns whether the node has accepted the session, with its long filters."""
+        try:
+            client = Client(node.mqtt, name, clean=False, properties=packets.session_expiry(3600))
+        except packets.Closed as refusal:
+            assert f"{QUOTA_EXCEEDED:#x}" in str(refusal)
+            return False
+        client.send(packets.subscribe([f"{name}/{it}/{os.urandom(15_000).hex()}" for it in range(20)], qos=1))
+        client.receive(packets.SUBACK, 60)
+        client.disconnect()
+        return True
+
+    if why := why_not():
+        pytest.skip(why)
+    cluster = Cluster(magpie, 1, STEADY, SETTINGS)
+    (node,) = cluster.nodes
+    with cluster.keeping_home(), contextlib.ExitStack() as ends:
+        ends.callback(Disk(node, cluster.home, DISK_BYTES, MAKE, "loop").remove)
+        ends.enter_context(cluster)
+        names, accepted_at = [], time.monotonic()
+        while time.monotonic() - accepted_at < 2 * SETTLED_WITHIN_S:
+            assert node.is_ready(), describe(cluster)
+            if begin_session(name := f"phone{len(names)}"):
+                names.append(name)
+                accepted_at = time.monotonic()
+            else:
+                time.sleep(1)
+        say(f"       full with {len(names)} sessions: {describe(cluster)}")
+        assert begin_session(names[0]), "a session cannot be resumed"
+
+        for name in names:
+            node.api.call("DELETE", path("sessions", name), status=204)
+        wait_until("the node accepts pictures again", RECOVERED_WITHIN_S, lambda: has_recovered(cluster), every=1)
+        wait_until("the node accepts sessions again", RECOVERED_WITHIN_S, lambda: begin_session("late"), every=1)
