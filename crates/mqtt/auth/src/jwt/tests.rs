@@ -447,8 +447,10 @@ async fn a_key_set_is_found_by_key_id_and_read_again() {
         jwk
     };
     let write = |keys: Vec<Jwk>| {
+        // The task that refreshes the set must not read half a file.
         let set = serde_json::to_vec(&JwkSet { keys }).unwrap();
-        std::fs::write(dir.path().join("jwks"), set).unwrap();
+        std::fs::write(dir.path().join("next"), set).unwrap();
+        std::fs::rename(dir.path().join("next"), dir.path().join("jwks")).unwrap();
     };
     write(vec![key_of(&rsa, Algorithm::RS256, "old")]);
     let jwt = jwt(&AuthConfig {
