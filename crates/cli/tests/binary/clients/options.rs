@@ -51,9 +51,12 @@ fn retained_messages_are_chosen_and_cleared() {
     assert_eq!(node.prints("sub -t none --retained-only"), "");
     node.prints("sub -c -i keeper -q 1 -t jobs -E");
     node.prints("pub -q 1 -t jobs -m queued");
-    // Without a filter, no end of the retained messages can overtake the queued message.
-    let mut keeper = node.background("sub -c -i keeper -q 1 -U none --retained-only");
-    assert_eq!(keeper.end(), Some(1));
+    let mut keeper = node.background("sub -c -i keeper -q 1 -t state/# --retained-only");
+    // The queued message races the end of the retained ones. It stays queued in both cases.
+    match keeper.end() {
+        Some(0) => assert_eq!(keeper.log(), "kept\n"),
+        code => assert_eq!(code, Some(1)),
+    }
     assert_eq!(
         node.prints("sub -c -i keeper -q 1 -t jobs -C 1"),
         "queued\n"
