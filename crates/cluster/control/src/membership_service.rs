@@ -43,7 +43,9 @@ impl MembershipService {
         let config = &self.node.config;
         let heard = self.members.peers.heard(peer.id());
         if heard.is_none_or(|at| at.elapsed() + config.lease() > config.down_after) {
-            return Err(Status::unavailable("the caller does not answer pings"));
+            return Err(Status::unavailable(
+                "the leader renews a lease only after a recent ping reply, which a node that has just started or paused has yet to send",
+            ));
         }
         let index = self.control.read_index_here().await.unwrap_or(0);
         Ok(proto::ControlIndexReply { index })

@@ -257,7 +257,8 @@ impl Calls {
     ) -> Result<Payload, CallError> {
         let leaders = &self.0.leaders;
         let leader = leaders.leader(group_of(partition));
-        let leader = leader.ok_or_else(|| self.unled(partition, method, NO_LEADER))?;
+        // This is usual at a start and during an election, which the log already shows.
+        let leader = leader.ok_or(NO_LEADER)?;
         let reply = self.send(leader, method, request, within);
         if leader == self.0.node {
             // The local replica notices by itself when it no longer leads.

@@ -341,8 +341,11 @@ impl Eraser {
             is_linearizable: true,
             drains_outbox,
         };
-        let late =
-            "a partition has no leader, or a backup is holding its outbox; repeat the request";
+        let late = if drains_outbox {
+            "a partition has no leader, or a backup is holding its outbox: check magpie ctl status, and repeat the request"
+        } else {
+            "a partition has no leader: check magpie ctl status, and repeat the request"
+        };
         self.partitions
             .calls
             .until_leader(partition, request, late)
