@@ -189,6 +189,29 @@ def test_every_node_can_be_drained_and_restarted(sites: Sites) -> None:
         assert not sites.standby.leads()
 
 
+def test_a_standby_keeps_its_data_while_it_is_down(sites: Sites) -> None:
+    """A rebuild would make it delete its replicas when it returns, before it has new ones."""
+    first, standby = sites.near[0], sites.standby
+    sites.shell(f"magpie init --from cluster-standby --add {sites.spare[0].host} --to larger")
+    sites.install(sites.spare[0], "larger").start()
+    wait_until("the new node has caught up", PATIENCE_S, sites.spare[0].is_synced)
+    wait_until("the replicas are in place", PATIENCE_S, lambda: "\nreplicas " not in first.ctl("status").stdout, every=1)
+    first.ctl("settings", "set", "cluster.rebuild_after", "2s")
+    standby.stop()
+    for node in (*sites.near, sites.spare[0]):
+        node.stop()
+    for node in (*sites.near, sites.spare[0]):
+        node.start()
+    wait_until("the alarm is raised", PATIENCE_S, lambda: first.is_ready() and ("standby_behind", standby.name) in first.alarms(), every=1)
+    status = first.ctl("status").stdout
+    assert f"{standby.name} is down and has 12 replicas: a standby keeps them" in status and f"standby  {standby.name}: lag unknown" in status, status
+
+    standby.start()
+    sites.await_lag(PATIENCE_S)
+    first.ctl("replication-factor", "1", "--yes")
+    wait_until("an emptied standby is not complete", PATIENCE_S, lambda: "lag unknown" in standby.ctl("status").stdout, every=1)
+
+
 def test_a_rehearsal_and_a_disaster(sites: Sites) -> None:
     api, standby, spare = sites.near[0].api, sites.standby, sites.spare[0]
     api.keep_history()

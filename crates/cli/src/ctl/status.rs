@@ -1,7 +1,7 @@
 //! `ctl status`.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use magpie_admin::api::status::Status;
 use magpie_admin_client::NodeHttp;
@@ -97,7 +97,7 @@ fn standbys(status: &Status) -> String {
             continue;
         };
         let lag = standby.lag_ms.map(Duration::from_millis);
-        let as_of = lag.and_then(|it| SystemTime::now().checked_sub(it));
+        let as_of = lag.and_then(|it| magpie_failpoint::wall_clock().checked_sub(it));
         text += &match lag.zip(as_of.filter(|it| *it >= UNIX_EPOCH)) {
             Some((lag, as_of)) => format!(
                 "standby  {}: lag {:.1} s, complete as of {}\n",

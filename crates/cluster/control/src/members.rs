@@ -21,6 +21,7 @@ pub(crate) mod relay;
 pub(crate) mod reports;
 pub(crate) mod restarts;
 pub(crate) mod secrets;
+pub(crate) mod standbys;
 pub(crate) mod trials;
 pub(crate) mod tunnel;
 pub(crate) mod zones;
@@ -42,7 +43,6 @@ use self::peers::Peers;
 use self::probes::Measured;
 use crate::group::ControlGroup;
 use crate::proto::PingRequest;
-use crate::standby::Completeness;
 use crate::this_node::ThisNode;
 
 /// This node's knowledge of the other members. Unlike the control state, it needs no quorum to change. Cheap to clone.
@@ -55,7 +55,7 @@ pub struct Members {
     pub(crate) measured: Arc<Measured>,
     pub(crate) holdings: Arc<OwnHoldings>,
     /// Used only if this node is a standby.
-    pub(crate) completeness: Arc<Mutex<Completeness>>,
+    pub(crate) completeness: Arc<Mutex<standbys::Completeness>>,
 }
 
 impl Members {

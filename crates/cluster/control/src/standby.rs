@@ -1,34 +1,22 @@
 //! A standby node: it stays out of service, and measures how complete its copy of the cluster is (ADR 105).
 //!
-//! It is a drained node that never returns, and it votes like one. Its ping replies tell the other
-//! nodes of its role, so the role is in no stored state, and a restore does not inherit it.
+//! It is a drained node that never returns, and it votes like one. The other nodes learn its role
+//! and its lag from its ping replies (`members/standbys.rs`).
 
 use std::time::Duration;
 
 use futures::future::join_all;
-use magpie_partitions::{Partitions, StandbyStatus};
-use magpie_state::{NodeId, PartitionId};
+use magpie_partitions::Partitions;
+use magpie_state::PartitionId;
 use tokio::time::Instant;
 
 use crate::health::Health;
-use crate::members::Members;
-use crate::proto;
+use crate::members::standbys::LAG_MAX;
 
 const LOG: &str = "magpie_cluster::control::standby";
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
-/// A standby is behind from this lag on, or if its lag is unknown for as long.
-const LAG_MAX: Duration = Duration::from_secs(30);
 /// After this time, a transfer of leaderships begins again, with the groups that it leads by then.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(3);
-
-/// What a standby has found out about its own copy.
-#[derive(Default)]
-pub(crate) struct Completeness {
-    /// It has everything that was committed before this time.
-    as_of: Option<Instant>,
-    /// The partitions that kept its last measurement from raising that time.
-    missing: Vec<PartitionId>,
-}
 
 /// The tasks of a standby.
 pub(crate) struct Standby {
@@ -81,6 +69,9 @@ impl Standby {
             completeness.missing = missing.map(|(partition, _)| partition).collect();
             if outcomes.iter().all(|it| *it == Some(true)) {
                 completeness.as_of = Some(began);
+            } else if self.partitions.groups.partitions().len() < outcomes.len() {
+                // A replica that it has dropped is complete as of no time.
+                completeness.as_of = None;
             }
         }
     }
@@ -100,44 +91,5 @@ impl Standby {
         let holes = self.health.node.archives.holes(partition);
         let has_history = holes.is_some_and(|all| all.iter().all(|it| it.is_awaited));
         Some(has_history && group.payload_usage().1 == 0)
-    }
-}
-
-impl Members {
-    /// Whether a member is a standby, as far as this node has heard since its start.
-    pub fn is_standby(&self, node: NodeId) -> bool {
-        if node == self.node.id() {
-            return self.node.config.is_standby;
-        }
-        self.peers.standby_report(node).is_some()
-    }
-
-    /// The report for this node's ping replies, if it is a standby.
-    pub(crate) fn standby_report(&self) -> Option<proto::StandbyReport> {
-        self.node.config.is_standby.then(|| {
-            let completeness = self.completeness.lock();
-            let since = completeness.as_of.unwrap_or(self.node.started);
-            proto::StandbyReport {
-                age_ms: since.elapsed().as_millis() as u64,
-                has_been_complete: completeness.as_of.is_some(),
-                missing_partitions: completeness.missing.iter().map(|it| it.0.into()).collect(),
-            }
-        })
-    }
-
-    /// The lag of a member, if it is a standby.
-    pub(crate) fn standby_status(&self, node: NodeId) -> Option<StandbyStatus> {
-        let (report, report_age) = if node == self.node.id() {
-            (self.standby_report()?, Duration::ZERO)
-        } else {
-            self.peers.standby_report(node)?
-        };
-        let age_ms = report.age_ms.saturating_add(report_age.as_millis() as u64);
-        let missing = report.missing_partitions.iter();
-        Some(StandbyStatus {
-            lag_ms: report.has_been_complete.then_some(age_ms),
-            behind: Duration::from_millis(age_ms) >= LAG_MAX,
-            missing_partitions: missing.filter_map(|it| (*it).try_into().ok()).collect(),
-        })
     }
 }

@@ -60,7 +60,9 @@ impl ControlPlane {
                 slow: slow.get(&member.id).map(ToString::to_string),
                 slowness: slow.get(&member.id).copied(),
                 set_aside: set_aside == Some(member.id),
-                standby: self.members.standby_status(member.id),
+                standby: self
+                    .members
+                    .standby_status(member.id, state.is_standby(member.id)),
                 draining: set_aside != Some(member.id)
                     && !self.members.is_standby(member.id)
                     && if member.id == self.node.id() {

@@ -63,6 +63,7 @@ pub struct ControlState {
     /// Members that were removed or replaced. Their ids can never join again.
     former: BTreeSet<NodeId>,
     zones: Zones,
+    standbys: BTreeSet<NodeId>,
     /// The memory that each member offers for replicated state.
     budgets: BTreeMap<NodeId, MemoryOffer>,
     /// The memory that each partition used at its leader's last report, in bytes.
@@ -101,6 +102,7 @@ impl Default for ControlState {
             members: BTreeMap::new(),
             former: BTreeSet::new(),
             zones: Zones::default(),
+            standbys: BTreeSet::new(),
             budgets: BTreeMap::new(),
             memory_uses: BTreeMap::new(),
             services: BTreeMap::new(),
@@ -278,6 +280,9 @@ impl StateMachine for ControlState {
             }) => self.set_service(node, incarnation, service),
             Ok(ControlCommand::Remove { node }) => self.remove(node),
             Ok(ControlCommand::SetZone { node, zone }) => self.set_zone(node, zone),
+            Ok(ControlCommand::SetStandby { node, is_standby }) => {
+                self.set_standby(node, is_standby)
+            }
             Ok(ControlCommand::SetBudget { node, offer }) => self.set_budget(node, offer),
             Ok(ControlCommand::ReportMemory { uses }) => self.report_memory(uses),
             Ok(ControlCommand::SetReplicas {
@@ -484,6 +489,9 @@ impl ControlState {
         self.drop_service(node);
         self.members.remove(&node);
         self.former.insert(node);
+        if self.standbys.remove(&node) {
+            self.changed.insert(rows::standby_key(node));
+        }
         if self.zones.0.remove(&node).is_some() {
             self.changed.insert(rows::zone_key(node));
         }

@@ -275,7 +275,12 @@ fn of_cluster(status: &Status, healing: &Healing) -> Vec<Alarm> {
             ));
         }
     }
-    alarms.extend(status.members.iter().filter_map(nodes::of_standby));
+    alarms.extend(
+        status
+            .members
+            .iter()
+            .filter_map(|it| nodes::of_standby(it, status)),
+    );
     alarms.extend(outages::of_partitions(status));
     let is_marked = |group: &GroupStatus| {
         status
@@ -813,5 +818,20 @@ mod tests {
         let expires_s = 1_000_000 + 15 * DAY_S;
         let good = Metrics::of(|| metrics::TLS_CERTIFICATE_EXPIRES_SECONDS.set(expires_s as f64));
         check(&status(), &Watched::default(), &good, &[]);
+    }
+
+    #[test]
+    fn a_cluster_of_standbys_alone_serves_nobody() {
+        let mut status = status();
+        let standby = magpie_cluster::StandbyStatus {
+            lag_ms: Some(0),
+            behind: false,
+            missing_partitions: Vec::new(),
+        };
+        status.members[0].standby = Some(standby);
+        assert_eq!(nodes::of_standby(&status.members[0], &status), None);
+        status.members.truncate(1);
+        let alarm = nodes::of_standby(&status.members[0], &status).unwrap();
+        assert_eq!(alarm.severity, Severity::Critical);
     }
 }

@@ -5,6 +5,7 @@
 //! | Setting | Reason |
 //! |---|---|
 //! | "cluster.events", "auth.certificate_client_id" | They are drawn with the other settings, and with the step `Fleet` |
+//! | "standby" | It is drawn for one node, in `standby.rs` |
 //! | "proxy_protocol" | The simulation has no proxy |
 //! | "trust_loopback" | The simulated network has no loopback |
 //! | "auth.bind_client_ids" | The client ids of devices do not name their users |

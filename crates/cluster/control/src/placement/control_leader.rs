@@ -84,6 +84,7 @@ impl ControlLeader {
             return;
         }
         self.declare_down(detector).await;
+        self.members.record_standbys().await;
         if !self.control.allows(Version::FLOOR) || self.members.record_zones().await {
             self.keep_voters(control).await;
             self.place_partitions().await;

@@ -53,6 +53,8 @@ pub enum Rebuild {
     Emptied,
     /// Every member has a replica of every partition, so there is no target.
     NoSpareNode,
+    /// The member is a standby, which keeps its replicas until it is removed.
+    Standby,
     /// The setting `rebuild_after` is zero.
     Off,
     /// The rebuild begins after this time, unless the member returns.
@@ -98,7 +100,8 @@ impl Members {
             let down = Vec::from_iter(members.values().filter(|it| !state.is_up(it.id)));
             // An operator must not wait for a rebuild that will find no room.
             let mut when_due = observed.clone();
-            when_due.overdue.extend(down.iter().map(|it| it.id));
+            let rebuilt = down.iter().filter(|it| !state.is_standby(it.id));
+            when_due.overdue.extend(rebuilt.map(|it| it.id));
             let foreseen = unplaced(state, &when_due);
             let unplaced = match when_due.overdue == observed.overdue {
                 true => foreseen.clone(),
@@ -143,6 +146,8 @@ impl Members {
             Rebuild::Emptied
         } else if state.members().len() <= state.settings().replication_factor.into() {
             Rebuild::NoSpareNode
+        } else if state.is_standby(node) {
+            Rebuild::Standby
         } else if after.is_zero() {
             Rebuild::Off
         } else if !state.may_rebuild() {
@@ -203,7 +208,9 @@ impl Members {
             let capacity = self.capacity_of(node);
             observed.capacities.extend(capacity.map(|it| (node, it)));
             if !state.is_up(node) {
-                if is_on && self.down_for(id) >= settings.rebuild_after {
+                // A standby that returned to a rebuilt cluster would delete the only distant copy.
+                let is_due = self.down_for(id) >= settings.rebuild_after;
+                if is_on && is_due && !state.is_standby(node) {
                     observed.overdue.insert(node);
                 }
                 continue;

@@ -63,6 +63,13 @@ pub enum ControlCommand {
         /// The member's id.
         node: NodeId,
     },
+    /// Records whether a member has reported that it is a standby.
+    SetStandby {
+        /// The member's id.
+        node: NodeId,
+        /// Its role.
+        is_standby: bool,
+    },
     /// Records the zone that a member has reported.
     SetZone {
         /// The member's id.

@@ -46,6 +46,7 @@ impl ControlState {
             raise,
             members,
             zones,
+            standbys,
             budgets,
             memory_uses,
             services,
@@ -85,6 +86,7 @@ impl ControlState {
         };
         *members = [(node, member)].into();
         zones.0.clear();
+        standbys.clear();
         budgets.clear();
         memory_uses.clear();
         services.clear();

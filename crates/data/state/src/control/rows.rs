@@ -18,6 +18,7 @@ mod table {
     pub(super) const MEMBER: u8 = b'm';
     pub(super) const FORMER: u8 = b'x';
     pub(super) const ZONE: u8 = b'z';
+    pub(super) const STANDBY: u8 = b'Y';
     pub(super) const BUDGET: u8 = b'B';
     pub(super) const MEMORY_USE: u8 = b'U';
     pub(super) const SERVICE: u8 = b'v';
@@ -84,6 +85,10 @@ pub(super) fn member_key(node: NodeId) -> Vec<u8> {
 
 pub(super) fn former_key(node: NodeId) -> Vec<u8> {
     node_key(table::FORMER, node)
+}
+
+pub(super) fn standby_key(node: NodeId) -> Vec<u8> {
+    node_key(table::STANDBY, node)
 }
 
 pub(super) fn zone_key(node: NodeId) -> Vec<u8> {
@@ -155,6 +160,7 @@ impl ControlState {
             .chain(self.members.keys().map(|node| member_key(*node)))
             .chain(self.former.iter().map(|node| former_key(*node)))
             .chain(self.zones.0.keys().map(|node| zone_key(*node)))
+            .chain(self.standbys.iter().map(|node| standby_key(*node)))
             .chain(self.budgets.keys().map(|node| budget_key(*node)))
             .chain(self.memory_uses.keys().map(|it| memory_use_key(*it)))
             .chain(self.services.keys().map(|node| service_key(*node)))
@@ -198,6 +204,7 @@ impl ControlState {
             table::MEMBER => self.members.get(&node()?).map(to_json),
             table::FORMER => self.former.contains(&node()?).then(Vec::new),
             table::ZONE => self.zones.0.get(&node()?).map(to_json),
+            table::STANDBY => self.standbys.contains(&node()?).then(Vec::new),
             table::BUDGET => self.budgets.get(&node()?).map(to_json),
             table::MEMORY_USE => self.memory_uses.get(&partition()?).map(to_json),
             table::SERVICE => self.services.get(&node()?).map(to_json),
@@ -254,6 +261,9 @@ impl ControlState {
             table::FORMER => {
                 self.former
                     .insert(NodeId(read_u64(&mut key, "former member")?));
+            }
+            table::STANDBY => {
+                self.standbys.insert(NodeId(read_u64(&mut key, "standby")?));
             }
             table::ZONE => {
                 let node = NodeId(read_u64(&mut key, "zone")?);

@@ -55,6 +55,24 @@ impl ControlState {
         self.is_up(node) && !self.service(node).is_withdrawn
     }
 
+    /// Whether a member was a standby when it last reported its role.
+    pub fn is_standby(&self, node: NodeId) -> bool {
+        self.standbys.contains(&node)
+    }
+
+    pub(super) fn set_standby(&mut self, node: NodeId, is_standby: bool) -> ControlAnswer {
+        if !self.members.contains_key(&node) {
+            return refused("not a member");
+        }
+        if is_standby {
+            self.standbys.insert(node);
+        } else {
+            self.standbys.remove(&node);
+        }
+        self.changed.insert(rows::standby_key(node));
+        ControlAnswer::Done
+    }
+
     /// The member that is set aside. There is at most one.
     pub fn set_aside(&self) -> Option<NodeId> {
         let mut services = self.services.iter();

@@ -251,4 +251,11 @@ impl Version {
     pub const DISK_CEILING: Self = Self(10);
     /// A retained QoS 0 message never replaces a later one of the same client.
     pub const PARKED_RETAINED: Self = Self(10);
+    /// The control group records which members are standbys.
+    pub const STANDBYS: Self = Self(10);
+    /// Share groups count the failures of their messages, and they and sinks keep dead letters.
+    /// A sink collects again after a suspension, and its comparisons and values are strict.
+    pub const DEAD_LETTERS: Self = Self(10);
+    /// A sink's batch can wait to fill up.
+    pub const BATCH_WAITS: Self = Self(10);
 }

@@ -127,7 +127,7 @@ impl Counts {
         let count: u64 = not_retained.sum();
         if count > 0 {
             let what = format!(
-                "{count} messages were not retained, because retained_max or retained_bytes_max is reached, or memory is short: raise the limit, or delete retained messages"
+                "{count} messages were not retained, because retained_max or retained_bytes_max is reached, or memory or disk space is short: raise the limit, or delete retained messages"
             );
             raise(Kind::MessagesNotRetained, Severity::Warning, &what);
         }

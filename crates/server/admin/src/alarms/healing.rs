@@ -37,6 +37,7 @@ pub(super) fn of_down_member(
         Some(Rebuild::StartsIn(_) | Rebuild::Running) => {
             ". Other nodes rebuild its replicas after cluster.rebuild_after; magpie ctl status shows the progress"
         }
+        Some(Rebuild::Standby) => ". The replicas of a standby are rebuilt only after its removal",
         Some(Rebuild::TooManyDown) => {
             ". Its replicas are not rebuilt while over a third of the nodes are down"
         }

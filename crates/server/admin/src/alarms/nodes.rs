@@ -39,7 +39,16 @@ pub(super) fn of_replicas(status: &Status, healing: &Healing) -> Option<Alarm> {
 }
 
 /// The alarm for a standby that is behind. The text has no lag, so that the alarms of all nodes are equal.
-pub(super) fn of_standby(member: &MemberStatus) -> Option<Alarm> {
+pub(super) fn of_standby(member: &MemberStatus, status: &Status) -> Option<Alarm> {
+    if status.members.iter().all(|it| it.standby.is_some()) {
+        let text = "is a standby, and no node serves clients: if it has a restored cluster, remove standby and the seeds from its configuration";
+        return Some(Alarm::about_node(
+            &member.name,
+            Kind::NodeNotReady,
+            Severity::Critical,
+            text,
+        ));
+    }
     let standby = member.standby.as_ref().filter(|it| it.behind)?;
     let cause = match &standby.missing_partitions[..] {
         [] => "check that it runs, its link to the other nodes, and its disk".to_owned(),

@@ -214,6 +214,7 @@ fn describe(node: String, member: &DownMember) -> (DownNode, String) {
             };
             ("waiting", format!("the rebuild starts in {wait}"))
         }
+        Rebuild::Standby => ("off", "a standby keeps them until it is removed".to_owned()),
         Rebuild::Off => ("off", "cluster.rebuild_after is 0s".to_owned()),
         Rebuild::NoSpareNode => ("no_spare_node", "no node is spare".to_owned()),
         Rebuild::TooManyDown => ("too_many_down", "too many nodes are down".to_owned()),

@@ -61,6 +61,7 @@ formats! {
         MarkDown { node, incarnation } since FIRST,
         Remove { node } since FIRST,
         SetZone { node, zone } since FIRST,
+        SetStandby { node, is_standby } since STANDBYS,
         SetBudget { node, offer } since FIRST,
         ReportMemory { uses } since FIRST,
         SetReplicas { partition, replicas } since FIRST,
