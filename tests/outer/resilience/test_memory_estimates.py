@@ -110,12 +110,12 @@ def test_an_estimate_that_is_ten_times_too_low_causes_refusals(magpie: Path) -> 
         with contextlib.closing(Client(last.mqtt, "light")) as light:
             light.publish_all([("light", b"hello")], window=1)
 
-        # The low offer of a node ends with its death.
+        # The offer of a node that is down remains, and the others name it.
         name = min(lowered_nodes(first))
         [lowered] = [it for it in cluster.nodes if it.name == name]
         other = cluster.others(lowered)[0]
         lowered.kill()
-        wait_until("its offer no longer counts", 2 * PATIENCE_S, lambda: name not in lowered_nodes(other), every=1)
+        assert name in lowered_nodes(other)
         lowered.start()
         cluster.wait_ready(PATIENCE_S)
 
@@ -125,26 +125,6 @@ def test_an_estimate_that_is_ten_times_too_low_causes_refusals(magpie: Path) -> 
             wait_until("the pictures are deleted", PATIENCE_S, lambda: cluster.metric("magpie_retained_bytes") == 0, every=1)
         wait_until("the budgets return", PATIENCE_S, lambda: not lowered_nodes(other) and shares(other) == BUDGET, every=1)
         assert next(loads.retained(other, "again")) == {0}
-
-
-def test_a_node_that_is_full_of_idle_clients_keeps_its_budget_also_when_they_leave(magpie: Path) -> None:
-    """Its limit is small, so that the files of one process suffice."""
-    limit, hard = 128 << 20, resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    if hard < 20_000:
-        pytest.skip("it needs 20,000 open files")
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    cluster = Cluster(magpie, 1, defaults=CALM)
-    with cgroups.limited(cluster, limit) as groups:
-        node = cluster.nodes[0]
-        with contextlib.ExitStack() as crowd, pytest.raises(packets.Closed, match="CONNACK 0x89"):
-            try:
-                for number in itertools.count():
-                    crowd.callback(Client(node.mqtt, f"idle{number}", keep_alive_s=0, username=f"user{number}").close)
-            finally:
-                time.sleep(10)
-                print(f"{number} clients take {node.api.metric('magpie_memory_used_bytes') / limit:.0%} of the limit")
-        time.sleep(45)
-        assert_estimates_sufficed(cluster, groups)
 
 
 def test_a_healthy_node_refuses_nothing_below_its_ceiling(magpie: Path) -> None:

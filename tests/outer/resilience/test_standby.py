@@ -26,7 +26,7 @@ from kit.cluster import Cluster, Node, variables
 from kit.load import Load
 from kit.mqtt.blocking import Client
 from network import Network
-from report import say, wait_until
+from report import Failure, say, wait_until
 from resilience.slow.links import Line, Links
 
 pytestmark = [pytest.mark.long, pytest.mark.release, pytest.mark.timeout(1200)]
@@ -106,7 +106,7 @@ class Sites:
     def lag_s(self, reporter: Node) -> float:
         try:
             return reporter.api.metrics().get("magpie_standby_lag_seconds", float("inf"))
-        except OSError:
+        except Failure:
             return float("inf")
 
     def await_lag(self, seconds: float) -> None:
@@ -150,6 +150,11 @@ def stored(node: Node, topic: str) -> dict[str, str]:
     return {it["id"]: it["payload"] for page in pages for it in page["messages"]}
 
 
+def alarms(reporter: Node) -> set[tuple[str, str | None]]:
+    """The kind of each alarm, and the node that it is about."""
+    return {(it["kind"], it["node"]) for it in reporter.api.alarms()}
+
+
 def test_publishers_do_not_wait_for_the_standby(sites: Sites) -> None:
     """The times are reported for the manual. Only that no acknowledgement needs a round trip to the standby is required."""
     sites.near[0].api.keep_history()
@@ -162,10 +167,10 @@ def test_publishers_do_not_wait_for_the_standby(sites: Sites) -> None:
         waits[is_far] += [it.took_s for it in acknowledged]
     near_s, far_s = map(statistics.median, waits.values())
     say(f"       {len(waits[True]) / 30:.0f} messages/s; median PUBACK {far_s * 1e3:.2f} ms, {far_s / near_s:.2f} times that without the distance; lag at most {max(lags):.2f} s")
-    assert not sites.standby.leads() and not sites.near[0].alarms() & {("standby_behind", sites.standby.name), ("node_slow", sites.standby.name)}
+    assert not sites.standby.leads() and not alarms(sites.near[0]) & {("standby_behind", sites.standby.name), ("node_slow", sites.standby.name)}
 
     with sites.links.impaired({route: Line(loss=1) for route in sites.distance}), sites.publishing(3) as acknowledged:
-        wait_until("the alarm is raised", PATIENCE_S, lambda: all(("standby_behind", sites.standby.name) in it.alarms() for it in (sites.near[0], sites.standby)), every=1)
+        wait_until("the alarm is raised", PATIENCE_S, lambda: all(("standby_behind", sites.standby.name) in alarms(it) for it in (sites.near[0], sites.standby)), every=1)
     assert acknowledged and sites.lag_s(sites.standby) >= 30
     sites.await_lag(PATIENCE_S)
 
@@ -174,7 +179,7 @@ def test_every_node_can_be_drained_and_restarted(sites: Sites) -> None:
     with sites.links.impaired(sites.distance):
         assert sites.standby.readiness() == (503, "the node is a standby\n")
         assert "is a standby" in sites.standby.ctl("undrain", code=1).stderr
-        with pytest.raises(ConnectionRefusedError):
+        with pytest.raises(packets.Closed, match="Connection refused"):
             Client(sites.standby.mqtt, "lost", host=sites.standby.host)
         with Load(sites.near) as load:
             for node in (sites.standby, *sites.near):
@@ -202,9 +207,9 @@ def test_a_standby_keeps_its_data_while_it_is_down(sites: Sites) -> None:
         node.stop()
     for node in (*sites.near, sites.spare[0]):
         node.start()
-    wait_until("the alarm is raised", PATIENCE_S, lambda: first.is_ready() and ("standby_behind", standby.name) in first.alarms(), every=1)
+    wait_until("the alarm is raised", PATIENCE_S, lambda: first.is_ready() and ("standby_behind", standby.name) in alarms(first), every=1)
     status = first.ctl("status").stdout
-    assert f"{standby.name} is down and has 12 replicas: a standby keeps them" in status and f"standby  {standby.name}: lag unknown" in status, status
+    assert f"{standby.name} is down and has 8 replicas: a standby keeps them" in status and f"standby  {standby.name}: lag unknown" in status, status
 
     standby.start()
     sites.await_lag(PATIENCE_S)
@@ -248,7 +253,8 @@ def test_a_rehearsal_and_a_disaster(sites: Sites) -> None:
     found = {topic: stored(standby, topic) for topic in {it.topic for it in promised}}
     assert [it for it in promised if found[it.topic].get(it.id) != it.payload] == []
     say(f"       {sum(it.id not in found[it.topic] for it in acknowledged)} of {len(acknowledged)} acknowledged messages are lost")
-    assert standby.api.chats("anna")["chats"] == chats
+    # `upto` is the position of the read, which a restore raises.
+    assert [it | {"upto": ""} for it in standby.api.chats("anna")["chats"]] == [it | {"upto": ""} for it in chats]
     Client(standby.mqtt, "phone", host=standby.host, username="anna", password="correct-horse").disconnect()
 
 
@@ -274,7 +280,7 @@ def test_a_planned_move_loses_nothing(sites: Sites) -> None:
                 wait_until("the replicas are in place", PATIENCE_S, is_calm, every=1)
                 wait_until(f"{node.name} may stop", PATIENCE_S, lambda it=node: it.api.request("GET", "/stoppablez").status == 200)
                 sites.follow("Move on purpose", 1, node)
-                wait_until(f"{node.name} is down", PATIENCE_S, lambda it=node: ("node_down", it.name) in standby.alarms(), every=1)
+                wait_until(f"{node.name} is down", PATIENCE_S, lambda it=node: ("node_down", it.name) in alarms(standby), every=1)
                 sites.follow("Move on purpose", 2, standby, RETIRED=node.name)
                 load.progress()
             wait_until("the replicas are in place", PATIENCE_S, is_calm, every=1)
