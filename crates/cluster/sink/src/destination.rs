@@ -15,6 +15,7 @@ pub use self::choices::{BodyFormat, Compression, ContentType, Mechanism, MqttVer
 pub const BATCH_MAX: u32 = 10_000;
 const TIMEOUT_MS_DEFAULT: u32 = 15_000;
 const TIMEOUT_MS: RangeInclusive<u32> = 100..=120_000;
+const BATCH_WAIT_MS_MAX: u32 = 60_000;
 const URL_BYTES_MAX: usize = 2048;
 /// The limit of a whole description, which every node stores.
 const STORED_BYTES_MAX: usize = 64 << 10;
@@ -29,6 +30,9 @@ pub struct Destination {
     pub url: String,
     /// The most messages in one request. Without it, an HTTP request holds one event instead of an array.
     pub batch: Option<u32>,
+    /// How long each partition's batch waits to fill up.
+    #[serde(skip_serializing_if = "is_default")]
+    pub batch_wait_ms: Option<NonZeroU32>,
     /// HTTP: the Standard Webhooks secrets. Every request is signed with each.
     pub secrets: Vec<String>,
     /// HTTP: extra request headers. Their values are secret.
@@ -92,6 +96,8 @@ pub struct Redacted {
     pub url: String,
     /// As [`Destination::batch`].
     pub batch: Option<u32>,
+    /// As [`Destination::batch_wait_ms`].
+    pub batch_wait_ms: Option<NonZeroU32>,
     /// The number of secrets.
     pub secrets: usize,
     /// The names of the extra headers.
@@ -156,6 +162,7 @@ impl Destination {
         Redacted {
             url: redacted_url(&self.url),
             batch: self.batch,
+            batch_wait_ms: self.batch_wait_ms,
             secrets: self.secrets.len(),
             headers: self.headers.keys().cloned().collect(),
             ca: self.ca.is_some(),
@@ -293,6 +300,15 @@ impl Destination {
         }
         if self.batch.is_some_and(|it| it == 0 || it > BATCH_MAX) {
             return Err(Invalid::new("batch", format!("must be 1 to {BATCH_MAX}")));
+        }
+        if let Some(wait_ms) = self.batch_wait_ms {
+            if wait_ms.get() > BATCH_WAIT_MS_MAX {
+                return Err(Invalid::new("batch_wait_ms", "must be at most 1 minute"));
+            }
+            if self.kind() == Some(Kind::Http) && self.batch.is_none() {
+                let what = "needs batch (--batch), because a request holds one message without it";
+                return Err(Invalid::new("batch_wait_ms", what));
+            }
         }
         if !TIMEOUT_MS.contains(&self.effective_timeout_ms()) {
             return Err(Invalid::new("timeout_ms", "must be 100 ms to 2 minutes"));

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use self::answer::Answer;
 pub(crate) use self::target::Target;
 use crate::cloud_event::Encoder;
-use crate::outcome::Accepted;
+use crate::outcome::{Accepted, one_line};
 use crate::stream::CONNECT_TIMEOUT;
 use crate::{BodyFormat, ContentType, Destination, Event, Failure, FailureKind, Invalid, trust};
 
@@ -31,9 +31,11 @@ const JSON: &str = "application/json";
 const JSON_LINES: &str = "application/x-ndjson";
 const TEXT: &str = "text/plain; charset=utf-8";
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// A response body is read only to reuse the connection. One that is larger or slower closes it.
+/// A response body is read to reuse the connection, and for a probe. One that is larger or slower closes it.
 const DRAIN_BYTES_MAX: usize = 64 << 10;
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+/// Shorter values of headers and of the query, such as a database's name, are not hidden in a body.
+const SECRET_BYTES_MIN: usize = 8;
 
 type Connections = Client<HttpsConnector<Connector>, Full<Bytes>>;
 
@@ -120,7 +122,8 @@ impl Webhook {
     }
 
     /// Posts an empty batch, which passes the receiver's routing, authorization and signature check, and holds nothing to store.
-    pub(crate) async fn probe(&self, timeout: Duration) -> Result<(), Failure> {
+    /// Returns a warning if the receiver refuses it in a way that a working one may.
+    pub(crate) async fn probe(&self, timeout: Duration) -> Result<Option<String>, Failure> {
         let deadline = Instant::now() + timeout;
         let id = format!("probe-{}", self.clock.now_ms());
         let (content_type, body) = self.body(&[]);
@@ -136,10 +139,38 @@ impl Webhook {
                 }
                 Err(_) => false,
             };
-        match is_acceptable {
-            true => Ok(()),
-            false => judge(result, timeout),
+        let reaction = match &result {
+            _ if !is_acceptable => return judge(result, timeout).map(|()| None),
+            Ok(answer) => format!(
+                "answered {}: {:?}",
+                answer.status,
+                self.without_secrets(&answer.body)
+            ),
+            Err(_) => "closed the connection".to_owned(),
+        };
+        Ok(Some(format!(
+            "the test proves nothing: the receiver got an empty batch, and {reaction}. Some receivers refuse only that, and others answer a wrong URL so. Publish a message, and check magpie ctl sink list"
+        )))
+    }
+
+    /// The beginning of a response's body, which may repeat the request's headers and query.
+    fn without_secrets(&self, body: &[u8]) -> String {
+        let mut text = String::from_utf8_lossy(body).into_owned();
+        let headers = self
+            .target
+            .headers
+            .values()
+            .filter_map(|it| it.to_str().ok());
+        let query = self.target.uri.query().unwrap_or_default();
+        let words = headers.flat_map(|it| it.split(' ')).chain(
+            query
+                .split('&')
+                .filter_map(|it| Some(it.split_once('=')?.1)),
+        );
+        for secret in words.filter(|it| it.len() >= SECRET_BYTES_MIN) {
+            text = text.replace(secret, "...");
         }
+        one_line(text.trim())
     }
 
     /// Distinguishes a handler that crashed on the empty batch from a broken server, by repeating the request as OPTIONS.
@@ -192,8 +223,12 @@ impl Webhook {
         let (head, body) = response.map_err(NoAnswer::Connection)?.into_parts();
         let drain = Limited::new(body, DRAIN_BYTES_MAX).collect();
         // The status is the answer, whatever becomes of the body.
-        let _ = timeout_at(deadline.min(Instant::now() + DRAIN_TIMEOUT), drain).await;
-        Ok(Answer::new(head.status, &head.headers, self.clock.now()))
+        let body = timeout_at(deadline.min(Instant::now() + DRAIN_TIMEOUT), drain).await;
+        let mut answer = Answer::new(head.status, &head.headers, self.clock.now());
+        if let Ok(Ok(body)) = body {
+            answer.body = body.to_bytes();
+        }
+        Ok(answer)
     }
 }
 

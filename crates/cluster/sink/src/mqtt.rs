@@ -73,6 +73,7 @@ impl Bridge {
         destination: &Destination,
     ) -> Result<Self, Invalid> {
         let Origin {
+            is_strict: _,
             sink,
             cluster,
             partitions,

@@ -46,6 +46,9 @@ pub struct Origin {
     pub partitions: u16,
     /// The time of that cluster.
     pub clock: Clock,
+    /// Whether mixed comparisons, and values that JSON lacks, fail. That needs a data format which
+    /// keeps the resulting dead letters.
+    pub is_strict: bool,
 }
 
 #[derive(Clone)]
@@ -81,7 +84,7 @@ impl Sender {
         };
         Ok(Self {
             client,
-            shape: Arc::new(Shape::new(destination)?),
+            shape: Arc::new(Shape::compile(destination, origin.is_strict)?),
             batch_max: destination.batch.unwrap_or(batch_default) as usize,
             timeout: Duration::from_millis(destination.effective_timeout_ms().into()),
             rate: destination.rate,
@@ -133,16 +136,16 @@ impl Sender {
     }
 
     /// Checks the destination without delivering a message. An HTTP receiver gets an empty batch, Kafka is asked for the topic and a leader, and
-    /// an MQTT broker gets two connections.
+    /// an MQTT broker gets two connections. Returns a warning if the answer proves nothing.
     ///
     /// # Errors
     /// A description of the problem, for the operator.
-    pub async fn probe(&self) -> Result<(), String> {
+    pub async fn probe(&self) -> Result<Option<String>, String> {
         let timeout = self.timeout.min(PROBE_TIMEOUT_MAX);
         let result = match &self.client {
             Client::Http(webhook) => Box::pin(webhook.probe(timeout)).await,
-            Client::Kafka(producer, _) => Box::pin(producer.probe(timeout)).await,
-            Client::Mqtt(bridge) => Box::pin(bridge.probe(timeout)).await,
+            Client::Kafka(producer, _) => Box::pin(producer.probe(timeout)).await.map(|()| None),
+            Client::Mqtt(bridge) => Box::pin(bridge.probe(timeout)).await.map(|()| None),
         };
         result.map_err(|failure| failure.reason)
     }

@@ -4,6 +4,7 @@
 //! evaluation are bounded, and no value leaves the place that the template gives it.
 
 mod line;
+mod ordering;
 mod sample;
 
 use std::collections::HashSet;
@@ -73,12 +74,22 @@ impl Shape {
     /// # Errors
     /// One of them is invalid.
     pub fn new(destination: &Destination) -> Result<Self, Invalid> {
+        Self::compile(destination, true)
+    }
+
+    /// See [`Origin::is_strict`](crate::Origin::is_strict).
+    pub(crate) fn compile(destination: &Destination, is_strict: bool) -> Result<Self, Invalid> {
         check_body(destination)?;
         let mut environment = Environment::new();
         environment.set_undefined_behavior(UndefinedBehavior::SemiStrict);
         environment.set_auto_escape_callback(|_| AutoEscape::None);
         environment.set_fuel(Some(FUEL));
-        environment.set_formatter(|out, _, value| line::mark(out, value));
+        if is_strict {
+            ordering::install(&mut environment);
+            environment.set_formatter(|out, _, value| line::mark_checked(out, value));
+        } else {
+            environment.set_formatter(|out, _, value| line::mark(out, value));
+        }
         // These escape for HTML, and would switch our escaping off.
         environment.remove_filter("escape");
         environment.remove_filter("e");
@@ -99,10 +110,10 @@ impl Shape {
                 Invalid::new(CONDITION, what)
             })?;
             let source = format!("{{% if ({condition}) %}}true{{% endif %}}");
-            paths.extend(add(&mut environment, CONDITION, source)?);
+            paths.extend(add(&mut environment, CONDITION, source, is_strict)?);
         }
         if let Some(body) = &destination.body {
-            paths.extend(add(&mut environment, BODY, body.clone())?);
+            paths.extend(add(&mut environment, BODY, body.clone(), is_strict)?);
         }
         let mut paths = Vec::from_iter(paths);
         paths.sort_unstable();
@@ -219,11 +230,16 @@ fn add(
     environment: &mut Environment<'static>,
     name: &'static str,
     source: String,
+    is_strict: bool,
 ) -> Result<HashSet<String>, Invalid> {
     if source.len() > SOURCE_BYTES_MAX {
         return Err(Invalid::new(name, "is longer than 8 KiB"));
     }
-    let added = environment.add_template_owned(name, source);
+    // Syntax errors refer to the operator's own text.
+    let mut added = environment.add_template_owned(name, source.clone());
+    if is_strict && added.is_ok() {
+        added = ordering::rewrite(&source).and_then(|it| environment.add_template_owned(name, it));
+    }
     let template = added.and_then(|()| environment.get_template(name));
     let paths = template
         .map_err(|it| invalid(name, &it))?
@@ -309,6 +325,9 @@ fn describe(error: &Error) -> String {
         ErrorKind::OutOfFuel => "it takes too many steps".to_owned(),
         ErrorKind::WriteFailure => return "its result exceeds 1 MiB".to_owned(),
         ErrorKind::UndefinedError => "a value is missing".to_owned(),
+        _ if let Some(own @ (ordering::MISMATCH | line::NOT_FINITE)) = error.detail() => {
+            own.to_owned()
+        }
         ErrorKind::InvalidOperation => "a value has the wrong type, or is out of range".to_owned(),
         ErrorKind::UnknownFilter | ErrorKind::UnknownTest => return located(error),
         kind => kind.to_string(),

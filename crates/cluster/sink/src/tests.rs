@@ -4,6 +4,7 @@
 
 mod destinations;
 mod events;
+mod generated;
 mod http;
 mod kafka;
 mod kafka_server;
@@ -79,6 +80,7 @@ fn destination(url: &str) -> Destination {
 
 fn sender(destination: &Destination) -> Sender {
     let origin = Origin {
+        is_strict: true,
         clock: magpie_clock::Clock::default(),
         sink: "orders".to_owned(),
         cluster: "ours".to_owned(),

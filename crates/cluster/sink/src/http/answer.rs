@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use bytes::Bytes;
 use hyper::header::RETRY_AFTER;
 use hyper::{HeaderMap, StatusCode};
 
@@ -10,10 +11,12 @@ use crate::FailureKind::{Gone, Refused, RejectedBatch, Temporary};
 
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 
-/// The parts of a response that count. The body does not: it may echo a secret or a message.
+/// The parts of a response that count.
 pub(super) struct Answer {
     pub(super) status: StatusCode,
     retry_after: Option<Duration>,
+    /// Only a probe shows it, because it may echo a message.
+    pub(super) body: Bytes,
 }
 
 impl Answer {
@@ -22,6 +25,7 @@ impl Answer {
         Self {
             status,
             retry_after: retry_after.and_then(|text| delay(text, now)),
+            body: Bytes::new(),
         }
     }
 

@@ -3,9 +3,11 @@
 //! The same value needs quotes as a JSON member, and none within a JSON string. So rendering only
 //! marks the values, and a second pass follows the syntax of the template's own text around them.
 
+use minijinja::value::ValueKind;
 use minijinja::{Error, ErrorKind, Output, Value};
 use serde_json::Value as Json;
 
+use super::ordering::is_finite;
 use crate::BodyFormat;
 
 /// Precedes and follows each value. Neither a template nor JSON text can contain it.
@@ -16,6 +18,32 @@ const SAFE: char = '!';
 /// The failures that the template's own text causes.
 pub(super) const NOT_JSON: &str = "its result is not one JSON value";
 pub(super) const NOT_INFLUX: &str = "its result is not a measurement with fields";
+
+/// The detail of an error. It quotes no value.
+pub(super) const NOT_FINITE: &str = "a number is NaN or infinite";
+
+/// As [`mark`], but fails where that would write `null` for another value.
+pub(super) fn mark_checked(out: &mut Output<'_>, value: &Value) -> Result<(), Error> {
+    // An inline `if` without `else` prints nothing. Printing any other undefined value has failed.
+    if value.is_undefined() {
+        return Ok(());
+    }
+    let mut unchecked = vec![value.clone()];
+    while let Some(part) = unchecked.pop() {
+        match part.kind() {
+            ValueKind::Undefined => return Err(ErrorKind::UndefinedError.into()),
+            ValueKind::Seq | ValueKind::Iterable => unchecked.extend(part.try_iter()?),
+            ValueKind::Map => {
+                for key in part.try_iter()? {
+                    unchecked.push(part.get_item(&key)?);
+                }
+            }
+            _ if is_finite(&part) => {}
+            _ => return Err(Error::new(ErrorKind::InvalidOperation, NOT_FINITE)),
+        }
+    }
+    mark(out, value)
+}
 
 /// Writes a value as JSON, between sentinels.
 pub(super) fn mark(out: &mut Output<'_>, value: &Value) -> Result<(), Error> {
@@ -153,10 +181,7 @@ impl Line {
                 Err(NOT_JSON)
             }
             BodyFormat::Influx
-                if self.is_quoted
-                    || self.is_escaped
-                    || self.text.starts_with('#')
-                    || matches!(self.place, Place::Name | Place::FieldKey) =>
+                if self.is_quoted || self.is_escaped || !is_one_point(&self.text) =>
             {
                 Err(NOT_INFLUX)
             }
@@ -164,6 +189,13 @@ impl Line {
             _ => Ok(self.text),
         }
     }
+}
+
+/// Whether InfluxDB's parser reads the text as one measurement with fields. A value can be valid in
+/// its place and still spoil the line, as a text does in `count={{ text }}i`.
+fn is_one_point(text: &str) -> bool {
+    let mut points = influxdb_line_protocol::parse_lines(text);
+    matches!((points.next(), points.next()), (Some(Ok(_)), None))
 }
 
 /// A string without its quotes, or the JSON of another value.

@@ -96,7 +96,7 @@ fn the_stored_form_never_changes_and_only_it_has_the_secrets() {
     let destination = Destination::from_bytes(stored.as_bytes()).unwrap();
     assert_eq!(destination.to_bytes(), stored.as_bytes());
     let redacted = json!({
-        "url": "https://h/p?...", "batch": 5, "secrets": 1, "headers": ["a"], "ca": true, "tls": true,
+        "url": "https://h/p?...", "batch": 5, "batch_wait_ms": null, "secrets": 1, "headers": ["a"], "ca": true, "tls": true,
         "sasl_mechanism": "scram-sha-512", "sasl_username": "u", "timeout_ms": 500,
         "client_certificate": false, "content_type": "cloudevents", "compression": null, "topic_prefix": null, "username": null, "mqtt_version": null, "rate": null,
         "pause_senders": null, "condition": null, "body": null, "body_format": null, "body_deletes": false,

@@ -119,7 +119,7 @@ async fn plain_json_changes_only_the_content_type() {
             ..batched(&server.url)
         });
         assert_eq!(sender.send(&[full_event()]).await, Ok(()));
-        assert_eq!(sender.probe().await, Ok(()));
+        assert_eq!(sender.probe().await, Ok(None));
     }
     let requests = server.requests();
     assert_eq!(requests[0].body, requests[2].body);
@@ -181,7 +181,7 @@ async fn the_probe_is_a_signed_empty_batch() {
     let server = WebServer::start(None).await;
     let mut destination = batched(&server.url);
     destination.secrets = vec![SECRET.to_owned()];
-    assert_eq!(sender(&destination).probe().await, Ok(()));
+    assert_eq!(sender(&destination).probe().await, Ok(None));
     let requests = server.requests();
     assert_eq!(requests.len(), 1);
     assert_eq!(requests[0].body, b"[]");
@@ -201,18 +201,28 @@ async fn the_probe_says_what_is_wrong() {
         (&single, vec![status(500), status(500)], Some("500")),
         (&batch, vec![status(400)], Some("400")),
         (&batch, vec![status(500)], Some("500")),
-        // These receivers work, but expect no array.
+        // These receivers may work, and expect no array.
         (&single, vec![status(400)], None),
         (&single, vec![status(500), status(405)], None),
         (&single, vec![Reply::Close, Reply::Close, status(501)], None),
     ] {
         server.reply(replies);
         match (sender(destination).probe().await, problem) {
-            (Ok(()), None) => {}
+            (Ok(Some(warning)), None) if warning.contains("proves nothing") => {}
             (Err(reason), Some(part)) if reason.contains(part) => {}
             other => panic!("{other:?}"),
         }
     }
+    // The server's body is the secret.
+    server.reply([status(400), status(400)]);
+    let warning = sender(&single).probe().await.unwrap().unwrap();
+    assert!(
+        warning.contains(r#"400 Bad Request: "hunter2!""#),
+        "{warning}"
+    );
+    let echoed = destination(&format!("{}&key=hunter2!", server.url));
+    let warning = sender(&echoed).probe().await.unwrap().unwrap();
+    assert!(warning.contains(r#"400 Bad Request: "...""#), "{warning}");
     let (_socket, port) = closed_port();
     let absent = destination(&format!("http://127.0.0.1:{port}/?token=hunter2"));
     let reason = sender(&absent).probe().await.unwrap_err();

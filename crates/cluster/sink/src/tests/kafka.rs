@@ -222,7 +222,7 @@ async fn one_working_bootstrap_server_is_enough() {
 #[tokio::test]
 async fn the_probe_writes_nothing_and_says_what_is_wrong() {
     let (port, state) = start(None).await;
-    assert_eq!(sender(&at(port)).probe().await, Ok(()));
+    assert_eq!(sender(&at(port)).probe().await, Ok(None));
     assert!(state.lock().batches.is_empty());
     state.lock().partitions = 0;
     let reason = sender(&at(port)).probe().await.unwrap_err();

@@ -222,7 +222,7 @@ async fn a_broker_that_refuses_user_properties_in_connect_gets_none() {
     ] {
         let (port, state) = start(None).await;
         state.lock().on_user_properties = Some(reply);
-        assert_eq!(sender(&at(port)).probe().await, Ok(()));
+        assert_eq!(sender(&at(port)).probe().await, Ok(None));
         assert_eq!(sender(&at(port)).send(&numbered(&["a"])).await, Ok(()));
         assert_eq!(
             pairs_of(&state.lock().accepted[0]).len(),
@@ -266,7 +266,7 @@ async fn an_idle_link_pings_within_the_brokers_keep_alive() {
 #[tokio::test]
 async fn the_probe_says_what_is_wrong() {
     let (port, state) = start(None).await;
-    assert_eq!(sender(&at(port)).probe().await, Ok(()));
+    assert_eq!(sender(&at(port)).probe().await, Ok(None));
     state.lock().has_one_session = true;
     let reason = sender(&at(port)).probe().await.unwrap_err();
     assert!(reason.contains("use_username_as_clientid"), "{reason}");

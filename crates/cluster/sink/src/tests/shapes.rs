@@ -20,11 +20,11 @@ fn destination(condition: &str, body: &str, body_format: BodyFormat) -> Destinat
     }
 }
 
-fn shape(condition: &str, body: &str, format: BodyFormat) -> Shape {
+pub(super) fn shape(condition: &str, body: &str, format: BodyFormat) -> Shape {
     Shape::new(&destination(condition, body, format)).unwrap()
 }
 
-fn line(shape: &Shape, topic: &str, payload: &str) -> Result<String, String> {
+pub(super) fn line(shape: &Shape, topic: &str, payload: &str) -> Result<String, String> {
     match shape.apply(&event(1, topic, payload)) {
         Shaped::Sent(line) => Ok(line.unwrap()),
         Shaped::Failed(why) => Err(why),
@@ -190,7 +190,7 @@ fn split(text: &str, separator: char, has_strings: bool) -> Vec<String> {
     parts
 }
 
-fn hostile_text() -> impl Strategy<Value = String> {
+pub(super) fn hostile_text() -> impl Strategy<Value = String> {
     r#"["\\ ,=\n\r\x00{}:#a!é\x{2028}]{0,8}"#
 }
 

@@ -107,6 +107,6 @@ async fn a_client_certificate_is_presented_and_its_absence_is_explained() {
                 .contains("does not belong")
         );
         destination.client_key = Some(key.serialize_pem());
-        assert_eq!(sender(&destination).probe().await, Ok(()), "{url}");
+        assert_eq!(sender(&destination).probe().await, Ok(None), "{url}");
     }
 }

@@ -77,7 +77,7 @@ async fn serve(stream: Box<dyn ByteStream>, connection: usize, state: &Mutex<Sta
         match reply.unwrap_or(Reply::Status(200, "")) {
             Reply::Status(code, headers) => {
                 let text =
-                    format!("HTTP/1.1 {code} X\r\n{headers}content-length: 7\r\n\r\nhunter2");
+                    format!("HTTP/1.1 {code} X\r\n{headers}content-length: 8\r\n\r\nhunter2!");
                 stream.write_all(text.as_bytes()).await.ok()?;
                 stream.flush().await.ok()?;
             }
