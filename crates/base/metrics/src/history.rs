@@ -97,4 +97,6 @@ crate::description::declare! {
     SINK_SKIPPED_TOTAL: Counter(sink) = "magpie_sink_skipped_total";
     /// 1 while a sink is suspended because its backlog has exceeded the budget.
     SINK_SUSPENDED: Gauge(sink) = "magpie_sink_suspended";
+    /// 1 from the suspension of a sink until an operator resumes it, also if it collects again.
+    SINK_GAP: Gauge(sink) = "magpie_sink_gap";
 }

@@ -40,6 +40,22 @@ crate::description::declare! {
     SHARE_REDELIVERED_TOTAL: Counter = "magpie_share_redelivered_total";
     /// Connected members of shared subscriptions that have messages and have acknowledged none for 30 s.
     SHARE_STALLED_MEMBERS: Gauge = "magpie_share_stalled_members";
+    /// Messages of a shared subscription that are not acknowledged, including those in flight. The leader of the control group reports it for 100 subscriptions.
+    SHARE_BACKLOG_MESSAGES: Gauge(subscription) = "magpie_share_backlog_messages";
+    /// The age of the oldest message in magpie_share_backlog_messages.
+    SHARE_OLDEST_SECONDS: Gauge(subscription) = "magpie_share_oldest_seconds";
+    /// Messages of shared subscriptions that were deleted because the last member unsubscribed or its session ended.
+    SHARE_ABANDONED_TOTAL: Counter = "magpie_share_abandoned_total";
+    /// Shared subscriptions with a persistent member that have stopped counting failures, because every message fails. The leader of the control group reports it.
+    SHARE_FAILING_GROUPS: Gauge = "magpie_share_failing_groups";
+    /// Dead letters that a sink or a shared subscription keeps. The leader of the control group reports it for all sinks and for 100 subscriptions.
+    DEAD_LETTERS: Gauge(owner) = "magpie_dead_letters";
+    /// Sinks, and shared subscriptions with a persistent member, that have no space for further dead letters. The leader of the control group reports it.
+    DEAD_LETTERS_FULL: Gauge = "magpie_dead_letters_full";
+    /// Messages that were discarded because their dead letters did not fit into the budget.
+    DEAD_LETTERS_MISSED_TOTAL: Counter = "magpie_dead_letters_missed_total";
+    /// Dead letters that were deleted for their age: after 14 days for a sink, and 7 days after the end of a share group.
+    DEAD_LETTERS_EXPIRED_TOTAL: Counter = "magpie_dead_letters_expired_total";
     /// Distinct topic filters that connected clients subscribe to.
     SUBSCRIBED_FILTERS: Gauge = "magpie_subscribed_filters";
     /// Writes to this node's table of subscriptions. Each briefly delays the lookups of subscribers.

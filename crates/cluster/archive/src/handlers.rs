@@ -19,4 +19,5 @@ pub fn add_handlers(handlers: &mut Handlers, all_sinks: &Sinks) {
     handlers.add(groups, sinks::blocked::serve_skip);
     handlers.add(groups, sinks::status::serve);
     handlers.add(&all_sinks.skips, SinkSkips::serve);
+    handlers.add(&Arc::new(all_sinks.clone()), sinks::companion::serve);
 }

@@ -38,9 +38,11 @@ pub use history::read::{
 pub use history::window::HistoryWindow;
 pub use history::{History, HistoryUsage};
 pub use placement::ReplicaArchives;
+pub use proto::{SinkLetter, SinkLettersTaken};
 pub use replica::filter::ErasureFilter;
 pub use replica::{archived_of, entry_of, expiry_of};
 pub use sinks::blocked::BlockingMessage;
+pub use sinks::letters::{LetterOrder, PAYLOAD_SHOWN_MAX};
 pub use sinks::skips::SinkSkips;
 pub use sinks::status::SinkStatus;
 pub use sinks::{NewSink, SinkError, SinkUpdate, Sinks};

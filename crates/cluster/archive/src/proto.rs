@@ -19,6 +19,7 @@ magpie_rpc::calls! {
         SinkStatusRequest -> SinkStatusReply = "/magpie.cluster.v1.Partitions/SinkStatus",
             idempotent();
         SkipMessageRequest -> SkipMessageReply = "/magpie.cluster.v1.Partitions/SkipMessage";
+        SinkLettersRequest -> SinkLettersReply = "/magpie.cluster.v1.Partitions/SinkLetters";
         SinkSkipsRequest -> SinkSkipsReply = "/magpie.cluster.v1.Partitions/SinkSkips",
             idempotent();
     }

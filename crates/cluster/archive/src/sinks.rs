@@ -9,18 +9,22 @@
 //! | `blocked` | a partition's leader | reports that message, and skips it on request |
 //! | `page` | a partition's leader | reads the messages that follow a cursor |
 //! | `dead_letter` | a partition's leader | composes the copy of a rejected message |
+//! | `companion` | a partition's leader | lists, retries, drops and expires the dead letters |
+//! | `letters` | any node | passes an operator's request to that leader |
 //! | `rejections` | every node | decides when rejected messages pause a sink |
 //! | `origin` | every node | finds the users who have caused a rejected message |
 //! | `skips` | every node | counts the messages that bypass the backlogs |
 //! | `status` | a partition's leader | reports the lag and the skipped messages |
-//! | `budget` | the control group's leader | suspends sinks, and sets the gauges |
+//! | `backlog_limit` | the control group's leader | suspends and resumes collecting, and sets the gauges |
 
 mod backlog_limit;
 mod batch_limit;
 pub(crate) mod blocked;
+pub(crate) mod companion;
 mod dead_letter;
 mod deliver;
 mod handle;
+pub(crate) mod letters;
 mod origin;
 mod outlet;
 mod page;
@@ -32,12 +36,10 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use magpie_control::ControlGroup;
 use magpie_partitions::Partitions;
-use magpie_partitions::groups::Groups;
 use magpie_partitions::replica_task::{Partition, propose};
-use magpie_state::PartitionId;
 use magpie_state::partition::{PartitionCommand, SinkCommand};
+use magpie_state::{PartitionId, Version};
 use magpie_task::Backoff;
 use tokio::sync::watch;
 
@@ -49,10 +51,8 @@ pub use handle::{NewSink, SinkError, SinkUpdate, Sinks};
 /// The background work on sinks. Cheap to clone.
 #[derive(Clone)]
 struct SinkTasks {
-    groups: Groups,
-    control: ControlGroup,
+    handle: Sinks,
     outlets: watch::Receiver<Arc<Outlets>>,
-    memory_max: Option<u64>,
 }
 
 impl SinkTasks {
@@ -61,10 +61,8 @@ impl SinkTasks {
         let (current, outlets) = watch::channel(Arc::default());
         let Partitions { groups, stop, .. } = &sinks.partitions;
         let this = Self {
-            groups: groups.clone(),
-            control: sinks.control.clone(),
+            handle: sinks.clone(),
             outlets,
-            memory_max: sinks.partitions.config.memory_max,
         };
         groups.lead(stop, this, Self::lead);
         tokio::select! {
@@ -76,14 +74,24 @@ impl SinkTasks {
 
     /// Leads for one term, whose end cancels the requests.
     async fn lead(self, partition: PartitionId, group: Partition) {
-        tokio::join!(self.copy_rules(&group), self.deliver_all(partition, &group));
+        tokio::join!(
+            self.copy_rules(partition, &group),
+            self.deliver_all(partition, &group),
+            companion::expire(&self.handle, partition),
+        );
     }
 
     /// Copies the rules from the outlets and not from the control group, so that a partition with a revision has stopped the older senders.
-    async fn copy_rules(&self, group: &Partition) {
+    async fn copy_rules(&self, partition: PartitionId, group: &Partition) {
         let mut outlets = self.outlets.clone();
         loop {
-            let rules = outlets.borrow_and_update().rules.clone();
+            let current = Arc::clone(&outlets.borrow_and_update());
+            let rules = current.sinks.rules(
+                partition,
+                self.handle.partitions.count(),
+                current.format.unwrap_or(Version::FIRST),
+            );
+            drop(current);
             if rules.revision <= group.with_state(|state| state.sinks().revision()) {
                 if outlets.changed().await.is_err() {
                     return;

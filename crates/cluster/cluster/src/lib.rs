@@ -40,8 +40,9 @@ pub use erasure::requests::{ErasureBacklog, PendingErasures};
 pub use magpie_archive::{
     AwaitedPartition, BlockingMessage, ErasureFilter, HISTORY_AWAITED, HISTORY_LIMIT_MAX,
     HISTORY_SELECTIONS_MAX, History, HistoryOutline, HistoryPage, HistoryRange, HistorySelection,
-    HistoryUsage, HistoryWindow, MessageKinds, NewSink, SinkError, SinkStatus, SinkUpdate, Sinks,
-    archived_of, entry_of, expiry_of, proto as history_proto,
+    HistoryUsage, HistoryWindow, LetterOrder, MessageKinds, NewSink, PAYLOAD_SHOWN_MAX, SinkError,
+    SinkLetter, SinkLettersTaken, SinkStatus, SinkUpdate, Sinks, archived_of, entry_of, expiry_of,
+    proto as history_proto,
 };
 pub use magpie_chats::{Hurry, MembershipOutcome, TopicMemberships, WantedTexts};
 pub use magpie_control::{
@@ -49,9 +50,11 @@ pub use magpie_control::{
     NodeLoad, Rebuild, Removal, Standing, StoredIdentity, history_dir,
 };
 pub use magpie_delivery::{
-    AssignedMessage, AssignmentTail, Fetch, Fetched, Forwarder, OpenWill, Qos0Buffers, Qos0Copies,
-    Queued, Retained, RetainedCapacity, RetainedItem, RetainedPage, RetainedSlot, RetainedWrite,
-    Retry, Sessions, Shares, Subscriptions, Tail, TailBatch, TailLost, Tailed,
+    AssignedMessage, AssignmentTail, Fetch, Fetched, Forwarder, LetterChoice, LetterCursor,
+    LettersTaken, OpenWill, Qos0Buffers, Qos0Copies, Queued, Retained, RetainedCapacity,
+    RetainedItem, RetainedPage, RetainedSlot, RetainedWrite, Retry, Sessions, ShareLetter,
+    ShareOverview, SharePage, ShareStatus, Shares, Subscriptions, Tail, TailBatch, TailLost,
+    Tailed,
 };
 pub use magpie_partitions::{
     ActivityKind, Attach, Attached, BrokenLink, CONTROL, ChatActivity, Clock, ClusterSettings,

@@ -37,20 +37,24 @@ struct Limits {
     message_hold_bytes: u64,
     /// The sum of the budgets of all history rules and sinks.
     budget_bytes: u64,
+    /// The budgets for the dead letters of sinks that this node has. Each lies in one partition.
+    dead_letter_bytes: u64,
 }
 
 impl Limits {
     /// Returns `None` while the node has no replica.
     fn of(state: &ControlState, node: magpie_state::NodeId, config: &Config) -> Option<Self> {
-        let replicas = state
-            .placement()
-            .values()
-            .filter(|it| it.contains(&node))
-            .count();
         let rules = state.history().rules.iter().map(|it| it.bytes_max);
         let sinks = state.sinks().sinks.iter().map(|it| it.bytes_max);
-        (replicas > 0).then(|| Self {
-            replicas: replicas as u64,
+        let partitions = state.settings().partitions;
+        let local = state.replicas_on(node).collect::<Vec<_>>();
+        let with_letters = state.sinks().sinks.iter();
+        let with_letters =
+            with_letters.filter(|it| local.contains(&it.dead_letter_partition(partitions)));
+        let letters = with_letters.map(|it| it.dead_letter_budget(state.version()));
+        (!local.is_empty()).then(|| Self {
+            replicas: local.len() as u64,
+            dead_letter_bytes: letters.fold(0, u64::saturating_add),
             partitions: state.placement().len() as u64,
             log_retain_bytes: config.settings.get().log_retain_bytes.as_u64(),
             message_hold_bytes: config.settings.get().message_hold_bytes.as_u64(),
@@ -68,6 +72,7 @@ impl Limits {
         let replica = replica.into_iter().fold(0, u64::saturating_add);
         replica
             .saturating_mul(self.replicas)
+            .saturating_add(self.dead_letter_bytes)
             .saturating_add(BASE_BYTES)
     }
 
@@ -228,6 +233,7 @@ mod tests {
         log_retain_bytes: 64 * MIB,
         message_hold_bytes: 4 * GIB,
         budget_bytes: 0,
+        dead_letter_bytes: 0,
     };
 
     /// The limits after an operator has followed the advice.

@@ -43,6 +43,7 @@ impl Served<'_> {
         handlers.add(groups, sessions::first_attempt::serve);
         handlers.add(groups, sessions::queued_events::serve);
         handlers.add(groups, sessions::unreleased::serve);
+        handlers.add(groups, share::letters::serve);
         handlers.add(groups, share::sweep::serve_subscribed);
 
         let takeover = &Arc::new(self.sessions.takeover.clone());
@@ -55,7 +56,9 @@ impl Served<'_> {
         let subscriptions = &Arc::new(self.subscriptions.clone());
         handlers.add(subscriptions, Subscriptions::serve_passed);
         handlers.add_stream(subscriptions, Subscriptions::serve_tail);
-        handlers.add_stream(&Arc::new(self.shares.clone()), Shares::serve_assignments);
+        let shares = &Arc::new(self.shares.clone());
+        handlers.add(shares, Shares::serve_groups);
+        handlers.add_stream(shares, Shares::serve_assignments);
         handlers.add(&Arc::new(self.qos0.clone()), Qos0Buffers::serve_settle);
         handlers.add(&Arc::new(self.retained.clone()), Retained::serve_settle);
         handlers.add_with_peer(&Arc::new(self.direct.clone()), Forwarder::serve_flush);

@@ -51,7 +51,10 @@ pub use retained::write::{OpenWill, RetainedWrite, WillWatch};
 pub use retained::write_behind::{RetainedCapacity, RetainedSlot};
 pub use sessions::Sessions;
 pub use sessions::first_attempt::Retry;
-pub use share::{AssignedMessage, AssignmentTail, Shares};
+pub use share::{
+    AssignedMessage, AssignmentTail, LetterChoice, LetterCursor, LettersTaken, ShareLetter,
+    ShareOverview, SharePage, ShareStatus, Shares,
+};
 pub use subscriptions::Subscriptions;
 pub use tail::{Tail, TailBatch, TailLost, Tailed};
 

@@ -14,6 +14,9 @@ magpie_rpc::calls! {
             idempotent(), batched("weigh");
         SubscribedRequest -> SubscribedReply = "/magpie.cluster.v1.Partitions/Subscribed",
             idempotent();
+        ShareGroupsRequest -> ShareGroupsReply = "/magpie.cluster.v1.Shares/Groups", idempotent();
+        ShareLettersRequest -> ShareLettersReply = "/magpie.cluster.v1.Shares/Letters",
+            idempotent();
         AwaitRequest -> AwaitReply = "/magpie.cluster.v1.Partitions/Await", idempotent();
         UnreleasedRequest -> UnreleasedReply = "/magpie.cluster.v1.Partitions/Unreleased",
             idempotent();

@@ -11,29 +11,44 @@
 //! which also works after an outage or a snapshot. This module knows no connection; `broker/delivery/share_groups.rs` delivers the messages.
 
 mod assignments;
+mod backlog;
 mod dispatcher;
 mod group_index;
 #[cfg(test)]
 mod kit;
+mod letter_expiry;
+pub(crate) mod letters;
 mod ordered;
 mod pending;
 mod queues;
+mod status;
 pub(crate) mod sweep;
+mod tally;
 mod windows;
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use magpie_codec::{QoS, TopicFilter};
-use magpie_control::{ControlPlane, Members};
+use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_partitions::stream::Rider;
 use magpie_partitions::{Committed, Error, Partitions, ShareMember, Submitted};
-use magpie_state::{PartitionId, Record, ShareSession};
-use magpie_task::Backoff;
+use magpie_state::{FailureLimits, PartitionId, Record, ShareSession, Version};
+use magpie_task::{Backoff, Live, Throttle};
+use parking_lot::Mutex;
 
 use crate::queued::Queued;
 use crate::tail::Feeds;
 pub use assignments::{AssignedMessage, AssignmentTail};
+use backlog::Backlogs;
+pub use letters::{LetterChoice, LetterCursor, LettersTaken, ShareLetter};
+pub use status::{ShareOverview, SharePage, ShareStatus};
+
+/// Dead letters take at most a partition's share of `message_hold_bytes` divided by this, because
+/// that limit counts them, and evicts other messages.
+const HOLD_DIVISOR: u64 = 4;
 
 /// Joins share groups, and reads and acknowledges what they assign to this node's connections. Cheap to clone.
 #[derive(Clone)]
@@ -42,6 +57,11 @@ pub struct Shares {
     members: Members,
     queued: Queued,
     feeds: Feeds,
+    control: ControlGroup,
+    /// The measurements of the partitions that this node leads. Each term owns its own.
+    backlogs: Arc<Mutex<BTreeMap<PartitionId, Weak<tokio::sync::Mutex<Backlogs>>>>>,
+    overview: Arc<Live<ShareOverview>>,
+    abandoned_log: Arc<Throttle<PartitionId>>,
 }
 
 impl Shares {
@@ -52,13 +72,50 @@ impl Shares {
             members: plane.members.clone(),
             queued: Queued::new(partitions, plane),
             feeds,
+            control: plane.control.clone(),
+            backlogs: Arc::default(),
+            overview: Arc::default(),
+            abandoned_log: Arc::default(),
         }
     }
 
-    /// Starts the dispatchers, once the cluster has formed.
+    /// Starts the tasks of the leaders, once the cluster has formed.
     pub fn form(&self) {
         let Partitions { groups, stop, .. } = &self.partitions;
-        groups.lead(stop, Arc::new(self.clone()), dispatcher::lead);
+        let this = Arc::new(self.clone());
+        groups.lead(stop, Arc::clone(&this), dispatcher::lead);
+        groups.lead(
+            stop,
+            Arc::clone(&this),
+            |this, partition, group| async move {
+                let expiring = letter_expiry::lead(&group, &this.partitions.clock);
+                tokio::join!(this.measure(partition, &group), expiring);
+            },
+        );
+        magpie_task::spawn(
+            stop.clone()
+                .run_until_cancelled_owned(async move { this.watch().await }),
+        );
+    }
+
+    /// The settings for a report of failures; `None` while the data format has no dead letters.
+    pub fn failure_limits(&self) -> Option<FailureLimits> {
+        let settings = self.partitions.config.settings.get();
+        let hold_bytes = settings.message_hold_bytes.as_u64() / u64::from(self.partitions.count());
+        let limits = FailureLimits {
+            attempts_max: settings.share_attempts_max,
+            dead_letter_bytes: settings
+                .share_dead_letter_bytes
+                .as_u64()
+                .min(hold_bytes / HOLD_DIVISOR),
+        };
+        self.control.allows(Version::DEAD_LETTERS).then_some(limits)
+    }
+
+    /// The setting `share_ack_timeout`, unless it is off.
+    pub fn ack_timeout(&self) -> Option<Duration> {
+        let timeout = self.partitions.config.settings.get().share_ack_timeout;
+        (!timeout.is_zero()).then_some(timeout)
     }
 
     /// Returns a reader of the messages that a partition's share groups assign to this node's connections. Use one per partition.
@@ -115,7 +172,7 @@ impl Shares {
     }
 
     /// Commits share group records in `partition` other than joins, and retries until that succeeds; the records are idempotent. Each exception
-    /// in the result is a message that was discarded because it is too large for every member.
+    /// in the result is a message that was discarded.
     ///
     /// # Errors
     /// [`Error::Stopping`].

@@ -4,6 +4,7 @@
 //! brought up to what is applied when somebody fetches: applying costs nothing for it. What was trimmed and kept stays in it.
 
 mod admission;
+mod backlog;
 mod cache;
 mod ceiling;
 mod changed_chats;
@@ -37,6 +38,7 @@ use crate::Config;
 use crate::shared_records::SharedRecords;
 use admission::Admission;
 pub use admission::{MESSAGE_BYTES, topic_memory};
+pub use backlog::Matches;
 use cache::Cache;
 pub use erased::ErasedKept;
 use follow::Followed;

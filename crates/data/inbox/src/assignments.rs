@@ -7,6 +7,9 @@
 //!    └──────► Deferred
 //! ```
 //! Lanes and cursors do not cover these messages: the group keeps the position of each until it is done.
+//!
+//! All unacknowledged messages fail together when a client crashes. So a message that keeps failing
+//! travels with ever fewer others, until a crash can be blamed on it alone (ADR 106).
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -19,6 +22,10 @@ use crate::origin::AssignmentId;
 
 /// The most departed members to remember. Assignments that a group made before it learned of a departure arrive soon after it.
 const ENDED_MAX: usize = 4096;
+
+/// By the [suspicion](Known::suspicion) of a message: the most messages that may be unacknowledged
+/// while it is, including itself.
+const COMPANY_MAX: [u32; 3] = [u32::MAX, 16, 1];
 
 #[derive(Debug, Default)]
 pub(crate) struct Assignments {
@@ -34,6 +41,10 @@ pub(crate) struct Assignments {
     ended: VecDeque<MemberKey>,
     /// The number of QoS 1 and 2 assignments that were finished.
     acknowledged: u64,
+    /// The number of messages that are `Sent`, by their suspicion.
+    sent: [u32; 3],
+    /// Whether the next message waits for an acknowledgement, because of [`COMPANY_MAX`].
+    is_held_back: bool,
 }
 
 type MemberKey = (PartitionId, JoinId);
@@ -50,6 +61,14 @@ struct Member {
 struct Known {
     qos: QoS,
     stage: Stage,
+    /// The connections that have ended while they had the message.
+    failures: u8,
+}
+
+impl Known {
+    fn suspicion(self) -> usize {
+        usize::from(self.failures.clamp(1, 3) - 1)
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,7 +98,15 @@ impl Assignments {
     pub(crate) fn restore(&mut self, id: AssignmentId, is_done: bool) {
         let stage = if is_done { Stage::Done } else { Stage::Sent };
         let qos = QoS::ExactlyOnce;
-        self.known.insert(id, Known { qos, stage });
+        self.known.insert(
+            id,
+            Known {
+                qos,
+                stage,
+                failures: 0,
+            },
+        );
+        self.sent[0] += u32::from(!is_done);
         self.inherited.insert(id);
     }
 
@@ -95,16 +122,26 @@ impl Assignments {
             filter: assigned.filter.clone(),
             has_left: false,
         });
-        match self.known.entry(id) {
-            Entry::Vacant(entry) if !member.has_left && !self.inherited.contains(&id) => {
-                entry.insert(Known {
-                    qos: assigned.qos,
-                    stage: Stage::Queued,
-                });
-                true
-            }
-            _ => false,
+        if member.has_left {
+            return false;
         }
+        let new = Known {
+            qos: assigned.qos,
+            stage: Stage::Queued,
+            failures: assigned.failures,
+        };
+        // Below QoS 2, a finished message comes again as a retried dead letter.
+        let may_be_retry = assigned.qos < QoS::ExactlyOnce;
+        match self.known.entry(id) {
+            Entry::Vacant(entry) if may_be_retry || !self.inherited.contains(&id) => {
+                _ = entry.insert(new)
+            }
+            Entry::Occupied(mut entry) if may_be_retry && entry.get().stage == Stage::Done => {
+                _ = entry.insert(new)
+            }
+            _ => return false,
+        }
+        true
     }
 
     pub(crate) fn defer(&mut self, id: AssignmentId) {
@@ -159,17 +196,49 @@ impl Assignments {
         true
     }
 
-    /// Records that the message was passed to the session.
-    pub(crate) fn note_sent(&mut self, id: AssignmentId) {
-        if let Some(known) = self.known.get_mut(&id) {
-            known.stage = Stage::Sent;
+    /// Records that the message is passed to the session. Returns false if it must wait until others
+    /// are acknowledged.
+    pub(crate) fn try_send(&mut self, id: AssignmentId) -> bool {
+        let Some(known) = self.known.get_mut(&id).filter(|it| it.stage != Stage::Sent) else {
+            return true;
+        };
+        let own = known.suspicion();
+        let highest = self.sent.iter().rposition(|count| *count > 0).unwrap_or(0);
+        self.is_held_back = self.sent.iter().sum::<u32>() >= COMPANY_MAX[own.max(highest)];
+        if self.is_held_back {
+            return false;
         }
+        known.stage = Stage::Sent;
+        self.sent[own] += 1;
+        true
+    }
+
+    pub(crate) fn failures_of(&self, id: AssignmentId) -> u8 {
+        self.known.get(&id).map_or(0, |it| it.failures)
+    }
+
+    pub(crate) const fn is_held_back(&self) -> bool {
+        self.is_held_back
+    }
+
+    /// Removes an assignment, whatever its stage.
+    pub(crate) fn forget(&mut self, id: AssignmentId) {
+        self.remove(id);
+    }
+
+    fn remove(&mut self, id: AssignmentId) -> Option<Known> {
+        let known = self.known.remove(&id)?;
+        if known.stage == Stage::Sent {
+            self.sent[known.suspicion()] -= 1;
+            self.is_held_back = false;
+        }
+        Some(known)
     }
 
     /// Completes an assignment. One that is bound to a packet id (`is_bound`) is remembered until it is [settled](Self::settled). Returns `None` if
     /// it is unknown, so that there is nothing to report.
     pub(crate) fn finish(&mut self, id: AssignmentId, is_bound: bool) -> Option<ShareDone> {
-        let known = self.known.remove(&id)?;
+        let known = self.remove(id)?;
         debug_assert!(
             known.stage != Stage::Done || known.qos == QoS::ExactlyOnce,
             "only QoS 2 awaits its settlement"
@@ -185,7 +254,14 @@ impl Assignments {
 
     /// Forgets an assignment once its group and the session's partition have recorded that it is done.
     pub(crate) fn settled(&mut self, id: AssignmentId) {
-        self.known.remove(&id);
+        // It may have come again meanwhile, as a retried dead letter.
+        if self
+            .known
+            .get(&id)
+            .is_some_and(|it| it.qos == QoS::ExactlyOnce)
+        {
+            self.remove(id);
+        }
     }
 
     /// The QoS 2 assignments that are done, but not yet settled.
@@ -302,6 +378,7 @@ mod tests {
             position: Position(position),
             qos,
             index: 0,
+            failures: 0,
         }
     }
 
@@ -314,13 +391,63 @@ mod tests {
         shared.offer(id_of(join_id, position), &assigned)
     }
 
+    /// Sends messages with these counts of failures until one is held back. Returns how many went.
+    fn sent_of(shared: &mut Assignments, failures: &[u8]) -> usize {
+        for (position, &failures) in (1..).zip(failures) {
+            let assigned = Assigned {
+                failures,
+                ..assigned(1, position, QoS::AtLeastOnce)
+            };
+            shared.offer(id_of(1, position), &assigned);
+        }
+        (1..=failures.len() as u64)
+            .take_while(|it| shared.try_send(id_of(1, *it)))
+            .count()
+    }
+
+    #[test]
+    fn a_message_that_keeps_failing_has_ever_less_company() {
+        let sent = |failures: &[u8]| sent_of(&mut Assignments::default(), failures);
+        assert_eq!(sent(&[1; 40]), 40);
+        assert_eq!(sent(&[&[2][..], &[0; 39]].concat()), 16);
+        assert_eq!(sent(&[&[0; 20][..], &[2]].concat()), 20);
+        assert_eq!(sent(&[4, 0]), 1);
+
+        let mut shared = Assignments::default();
+        assert_eq!(sent_of(&mut shared, &[0, 3, 0]), 1);
+        assert!(shared.is_held_back());
+        for position in 1..3 {
+            assert!(!shared.try_send(id_of(1, position + 1)));
+            shared.finish(id_of(1, position), false);
+            assert!(shared.try_send(id_of(1, position + 1)));
+        }
+    }
+
+    #[test]
+    fn a_retried_dead_letter_is_taken_although_it_was_refused_at_qos_2() {
+        for is_settled_first in [true, false] {
+            let mut shared = Assignments::default();
+            shared.restore(id_of(1, 9), false);
+            shared.finish(id_of(1, 9), true);
+            if is_settled_first {
+                shared.settled(id_of(1, 9));
+            }
+            assert!(offer(&mut shared, 1, 9, QoS::AtLeastOnce));
+            shared.settled(id_of(1, 9));
+            assert_eq!(
+                shared.finish(id_of(1, 9), true),
+                Some(ShareDone::Unbound(id_of(1, 9)))
+            );
+        }
+    }
+
     #[test]
     fn the_same_message_of_two_groups_is_two_deliveries() {
         let mut shared = Assignments::default();
         assert!(offer(&mut shared, 1, 9, QoS::AtLeastOnce));
         assert!(offer(&mut shared, 2, 9, QoS::AtLeastOnce));
         assert!(!offer(&mut shared, 1, 9, QoS::AtLeastOnce));
-        shared.note_sent(id_of(1, 9));
+        shared.try_send(id_of(1, 9));
         assert_eq!(
             shared.finish(id_of(1, 9), true),
             Some(ShareDone::Unbound(id_of(1, 9)))
@@ -405,7 +532,7 @@ mod tests {
         }
         let sent = id_of(1, 1);
         let deferred = id_of(1, 3);
-        shared.note_sent(sent);
+        shared.try_send(sent);
         shared.defer(deferred);
         // An earlier connection sent this one, so its filter is unknown.
         shared.restore(id_of(7, 9), false);
@@ -414,7 +541,7 @@ mod tests {
             ..assigned(5, 4, QoS::ExactlyOnce)
         };
         assert!(shared.offer(id_of(5, 4), &other));
-        shared.note_sent(id_of(5, 4));
+        shared.try_send(id_of(5, 4));
         let mut reported = shared.leave(&TopicFilter::from_static("$share/g/a"));
         reported.sort_unstable();
         assert_eq!(reported, [id_of(1, 1), id_of(1, 2), id_of(7, 9)]);

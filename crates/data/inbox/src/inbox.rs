@@ -131,11 +131,13 @@ impl Inbox {
         }
         // Inspect it in place. Moving it out first makes the compiler split and reassemble the struct, which stalls the CPU.
         let next = self.batch.front().filter(|next| accepts(next.qos))?;
-        self.freed += Weight::of(next);
-        if let Origin::Shared(id) = next.token.into() {
-            // Record this immediately, because other tasks ask the queue which assignments the client may have received.
-            queue.with_queue(|queue| queue.shared.as_mut().map(|shared| shared.note_sent(id)));
+        // Record this immediately, because other tasks ask the queue which assignments the client may have received.
+        if let Origin::Shared(id) = next.token.into()
+            && !queue.with_queue(|queue| queue.shared.as_mut().is_none_or(|it| it.try_send(id)))
+        {
+            return None;
         }
+        self.freed += Weight::of(next);
         self.batch.pop_front().map(Unchecked)
     }
 

@@ -276,6 +276,26 @@ impl Queue {
             .unwrap_or_default()
     }
 
+    /// The number of connections that have ended while they had an assignment's message.
+    pub fn failures_of(&self, id: AssignmentId) -> u8 {
+        self.shared.as_ref().map_or(0, |it| it.failures_of(id))
+    }
+
+    /// Whether a share group's message waits for an acknowledgement, because it or a sent one has
+    /// failed repeatedly.
+    pub fn holds_back_shared(&self) -> bool {
+        self.shared
+            .as_deref()
+            .is_some_and(Assignments::is_held_back)
+    }
+
+    /// Forgets an assignment that the connection has returned to its group.
+    pub fn decline_shared(&mut self, id: AssignmentId) {
+        if let Some(shared) = &mut self.shared {
+            shared.forget(id);
+        }
+    }
+
     /// The QoS 2 assignments that are done but not yet [settled](Self::settle_shared).
     pub fn unsettled_shared(&self) -> Vec<AssignmentId> {
         let shared = self.shared.as_deref();

@@ -181,6 +181,7 @@ impl World {
         let (join_id, position) = (JoinId(Position(1)), item.position);
         let id = (home(item), join_id, position);
         let assigned = Assigned {
+            failures: 0,
             index: 0,
             member: 1,
             join_id,

@@ -46,18 +46,19 @@ pub use partition::chats::record::{
 pub use record::{
     Archived, Basis, Binding, CertificateChain, CloseKind, Condition, ConnectionDetails,
     ConnectionRecord, Cursor, Dedup, DelayedWill, EncodedRecords, ErasedBy, Erasure, Erasures,
-    Extensions, Inflight, Laggard, LossRecord, LostTopic, NAME_DIGEST_CHARS, NOWHERE,
-    ORIGINAL_ID_PROPERTY, ORIGINAL_TOPIC_PROPERTY, Permit, Publish, PublishHead, PublishKey,
-    Qos0Loss, RECORDS_PER_BATCH_MAX, REPLAYED, Reach, Record, RecordFate, RecordedErasure, Replay,
-    ReplayChange, ReplayCursor, ReplayRecord, RuleSet, ScheduleLimits, ScheduleRecord,
-    ScheduleSize, SessionProgress, ShareSession, Source, SourceKey, Stage, StoredReplays,
-    StoredSubscription, StoredWill, encode_publish, name_digest, preview_properties, published_ms,
+    Extensions, FailedMessage, FailureLimits, Inflight, Laggard, LossRecord, LostTopic,
+    NAME_DIGEST_CHARS, NOWHERE, ORIGINAL_ID_PROPERTY, ORIGINAL_TOPIC_PROPERTY, Permit, Publish,
+    PublishHead, PublishKey, Qos0Loss, RECORDS_PER_BATCH_MAX, REPLAYED, Reach, Record, RecordFate,
+    RecordedErasure, Replay, ReplayChange, ReplayCursor, ReplayRecord, RuleSet, ScheduleLimits,
+    ScheduleRecord, ScheduleSize, SessionProgress, ShareFailure, ShareFault, ShareSession, Source,
+    SourceKey, Stage, StoredReplays, StoredSubscription, StoredWill, encode_publish, name_digest,
+    preview_properties, published_ms,
 };
 pub use replay_terms::{ReplayOldest, ReplayTerms, ReplayWindow};
 pub use shards::{RowEdit, RowEdits, Shard, ShardedTables, Splice};
 pub use sinks::{
     SINK_BYTES_DEFAULT, SINK_BYTES_MIN, SINK_FILTERS_MAX, SINKS_MAX, Sink, SinkChange,
-    SinkDestination, SinkPause, SinkStart, Sinks,
+    SinkDestination, SinkGap, SinkPause, SinkStart, Sinks,
 };
 pub use version::Version;
 pub use wire::DecodeError;

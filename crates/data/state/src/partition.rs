@@ -102,7 +102,8 @@ pub use sessions::{
     Tally, is_subscribed,
 };
 pub use share_groups::{
-    ASSIGNMENT_BYTES, Assigned, ShareGroup, ShareGroups, ShareMember, ShareMemberId,
+    ASSIGNMENT_BYTES, Assigned, DeadLetter, DeadLetters, LETTERS_IN_A_ROW_MAX, LetterCommand,
+    ShareGroup, ShareGroups, ShareMember, ShareMemberId, Unfinished,
 };
 
 /// The state of one partition, of which each replica has a copy.
@@ -297,6 +298,7 @@ impl StateMachine for PartitionState {
             Err(error) => return PartitionAnswer::Unreadable(error),
         };
         self.raise(command.version());
+        self.share_groups.begin_entry(index);
         let changed = &mut self.changed;
         match command {
             PartitionCommand::Append(append) => {
@@ -376,6 +378,9 @@ impl StateMachine for PartitionState {
             }
             PartitionCommand::DropMembers { join_ids } => {
                 self.share_groups.drop_offline(&join_ids, changed);
+            }
+            PartitionCommand::Letters(command) => {
+                self.share_groups.change_letters(index, *command, changed);
             }
             PartitionCommand::SetEvents { is_on } => self.events.set(is_on, changed),
             PartitionCommand::AnnounceQueued {

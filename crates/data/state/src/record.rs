@@ -43,7 +43,7 @@ pub use recorded_erasure::{NAME_DIGEST_CHARS, RecordedErasure, name_digest};
 pub use remains::{ErasedBy, RecordFate};
 pub use replay::{REPLAYED, Replay, ReplayChange, ReplayCursor, ReplayRecord, StoredReplays};
 pub use scheduled::{CertificateChain, Permit, ScheduleLimits, ScheduleRecord, ScheduleSize};
-pub use share::ShareSession;
+pub use share::{FailedMessage, FailureLimits, ShareFailure, ShareFault, ShareSession};
 pub(crate) use skim::{Skimmed, skim};
 pub(crate) use source::is_push_topic;
 pub use source::{
@@ -305,6 +305,9 @@ pub enum Record {
         /// The connection's Maximum Packet Size.
         packet_bytes_max: u32,
     },
+    /// Counts the failures of messages, and makes dead letters. If it discards a message for lack of
+    /// space, it counts as [refused](crate::partition::Outcome::refused).
+    ShareFailed(Box<ShareFailure>),
     /// Pauses a stalled connection. Its share groups assign nothing more to it, and take back the messages that it has not sent.
     PauseShare {
         /// The number of the connection on the sending node.

@@ -7,6 +7,7 @@ use magpie_codec::TopicFilter;
 use serde::{Deserialize, Serialize};
 
 use crate::partition::{SinkRule, SinkRules};
+use crate::{PartitionId, Version, partition_of};
 
 /// The most sinks in a cluster. Each has its own files in every partition, and its own connections on every node.
 pub const SINKS_MAX: usize = 16;
@@ -16,6 +17,11 @@ pub const SINK_FILTERS_MAX: usize = 32;
 pub const SINK_BYTES_DEFAULT: u64 = 1 << 30;
 /// The least budget of a backlog.
 pub const SINK_BYTES_MIN: u64 = 64 << 10;
+
+/// Marks the id of a sink's [companion](Sink::companion_id).
+const COMPANION: u64 = 1 << 62;
+/// The budget for dead letters is by default that of the backlog divided by this.
+const DEAD_LETTER_DIVISOR: u64 = 4;
 
 /// All sinks, at one revision.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +60,24 @@ pub struct Sink {
     /// Whether it gets the QoS 0 messages too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stores_qos0: bool,
+    /// The [budget for its dead letters](Self::dead_letter_budget), unless it has the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dead_letter_bytes: Option<u64>,
+    /// Whether its dead letters have exceeded their budget, so that new ones are not kept.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub are_letters_full: bool,
+    /// The time of its suspensions since an operator last resumed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gap: Option<SinkGap>,
+}
+
+/// Contains all messages that a sink has missed. Both times are in Unix milliseconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SinkGap {
+    /// No message that was published before this time is missing.
+    pub from_ms: u64,
+    /// When it began to collect again; `None` while it is suspended.
+    pub to_ms: Option<u64>,
 }
 
 /// The description of a receiver, which this crate does not interpret. It contains secrets, so `Debug` hides it.
@@ -99,6 +123,9 @@ pub enum SinkChange {
         /// See [`Sink::stores_qos0`].
         #[serde(default, skip_serializing_if = "Option::is_none")]
         stores_qos0: Option<bool>,
+        /// See [`Sink::dead_letter_bytes`]. The array lets JSON tell the default from no change.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        dead_letter_bytes: Option<[Option<u64>; 1]>,
     },
     /// Pauses the sink with this id.
     Pause(u64),
@@ -117,6 +144,23 @@ pub enum SinkChange {
     Suspend {
         /// As for [`Fail`](Self::Fail).
         revision: u64,
+        /// See [`SinkGap::from_ms`].
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        from_ms: Option<u64>,
+    },
+    /// Ends the suspension of a sink whose backlog has shrunk. A pause and the gap stay.
+    Collect {
+        /// As for [`Fail`](Self::Fail).
+        revision: u64,
+        /// See [`SinkGap::to_ms`].
+        now_ms: u64,
+    },
+    /// Sets [`Sink::are_letters_full`].
+    SetLettersFull {
+        /// The sink's id.
+        id: u64,
+        /// The new value.
+        is_full: bool,
     },
 }
 
@@ -131,18 +175,37 @@ impl Sinks {
         self.sinks.iter().find(|sink| sink.id == id)
     }
 
-    /// The part that partitions copy.
-    pub fn rules(&self) -> SinkRules {
-        let rule_of = |sink: &Sink| SinkRule {
-            id: sink.id,
-            filters: sink.topic_filters().collect(),
-            reads_history: sink.start != SinkStart::Now,
-            is_suspended: sink.is_suspended,
-            stores_qos0: sink.stores_qos0,
-        };
+    /// Looks up the sink that a series of its backlog or of its dead letters belongs to.
+    pub fn owner_of(&self, id: u64) -> Option<&Sink> {
+        self.with_id(id & !COMPANION)
+    }
+
+    /// The part that a partition copies, in a cluster of so many `partitions` with this data format.
+    pub fn rules(&self, partition: PartitionId, partitions: u16, format: Version) -> SinkRules {
+        let mut rules = Vec::new();
+        for sink in &self.sinks {
+            rules.push(SinkRule {
+                id: sink.id,
+                filters: sink.topic_filters().collect(),
+                reads_history: sink.start != SinkStart::Now,
+                is_suspended: sink.is_suspended,
+                stores_qos0: sink.stores_qos0,
+            });
+            if sink.dead_letter_budget(format) > 0
+                && sink.dead_letter_partition(partitions) == partition
+            {
+                rules.push(SinkRule {
+                    id: sink.companion_id(),
+                    filters: Vec::from_iter(TopicFilter::try_from(sink.dead_letter_topic.as_str())),
+                    reads_history: false,
+                    is_suspended: sink.are_letters_full,
+                    stores_qos0: false,
+                });
+            }
+        }
         SinkRules {
             revision: self.revision,
-            rules: self.sinks.iter().map(rule_of).collect(),
+            rules,
         }
     }
 
@@ -156,8 +219,11 @@ impl Sinks {
                 destination,
                 bytes_max,
                 stores_qos0,
+                dead_letter_bytes,
             } => {
                 let sink = self.revise(id, next)?;
+                sink.dead_letter_bytes =
+                    dead_letter_bytes.map_or(sink.dead_letter_bytes, |[it]| it);
                 sink.bytes_max = bytes_max.unwrap_or(sink.bytes_max);
                 sink.stores_qos0 = stores_qos0.unwrap_or(sink.stores_qos0);
                 if let Some(destination) = destination {
@@ -167,7 +233,9 @@ impl Sinks {
             SinkChange::Pause(id) => self.revise(id, next)?.pause = Some(SinkPause::Operator),
             SinkChange::Resume(id) => {
                 let sink = self.revise(id, next)?;
-                (sink.pause, sink.is_suspended) = (None, false);
+                sink.pause = None;
+                sink.is_suspended = false;
+                sink.gap = None;
             }
             SinkChange::Remove(id) => self.sinks.retain(|sink| sink.id != id),
             SinkChange::Fail { revision, reason } => {
@@ -175,9 +243,29 @@ impl Sinks {
                     sink.pause.get_or_insert(SinkPause::Failed(reason));
                 }
             }
-            SinkChange::Suspend { revision } => {
+            SinkChange::Suspend { revision, from_ms } => {
                 if let Some(sink) = self.at_revision(revision) {
                     sink.is_suspended = true;
+                    let from_ms = sink.gap.map(|it| it.from_ms).or(from_ms);
+                    sink.gap = from_ms.map(|from_ms| SinkGap {
+                        from_ms,
+                        to_ms: None,
+                    });
+                }
+            }
+            SinkChange::Collect { revision, now_ms } => {
+                if let Some(sink) = self.at_revision(revision).filter(|it| it.is_suspended) {
+                    sink.is_suspended = false;
+                    sink.gap = Some(SinkGap {
+                        // A suspension before data format 10 has no time.
+                        from_ms: sink.gap.map_or(sink.created_ms, |it| it.from_ms),
+                        to_ms: Some(now_ms),
+                    });
+                }
+            }
+            SinkChange::SetLettersFull { id, is_full } => {
+                if let Some(sink) = self.sinks.iter_mut().find(|it| it.id == id) {
+                    sink.are_letters_full = is_full;
                 }
             }
         }
@@ -226,6 +314,26 @@ impl Sinks {
 }
 
 impl Sink {
+    /// The id of its *companion*: a hidden sink without a receiver, whose backlog is the list of
+    /// this sink's dead letters. It exists only in the partition of the dead-letter topic.
+    pub const fn companion_id(&self) -> u64 {
+        self.id | COMPANION
+    }
+
+    /// The partition of its dead letters, among so many.
+    pub fn dead_letter_partition(&self, partitions: u16) -> PartitionId {
+        partition_of(&self.dead_letter_topic, partitions)
+    }
+
+    /// The budget for its dead letters in a cluster with this data format. With 0, none is kept.
+    pub fn dead_letter_budget(&self, format: Version) -> u64 {
+        if format < Version::DEAD_LETTERS {
+            return 0;
+        }
+        let default = self.bytes_max / DEAD_LETTER_DIVISOR;
+        self.dead_letter_bytes.unwrap_or(default)
+    }
+
     /// The parsed [`filters`](Self::filters).
     pub fn topic_filters(&self) -> impl Iterator<Item = TopicFilter> {
         let filters = self.filters.iter();

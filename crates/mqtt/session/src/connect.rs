@@ -33,6 +33,8 @@ const WANT_SENDER: &str = "sender";
 const WANT_LIVE: &str = "live";
 /// Requests a notice at the end of the retained and of the queued messages.
 const WANT_CAUGHT_UP: &str = "caught-up";
+/// Requests the number of the attempt with each message of a share group.
+const WANT_ATTEMPT: &str = "attempt";
 /// Requests the cluster's name, and that no message is accepted after one that was refused.
 const WANT_BRIDGE: &str = "bridge";
 /// The user property of CONNACK with that name.
@@ -395,6 +397,7 @@ impl Connecting {
                 (WANT_SENDER, terms.sender == SenderProperty::Verified),
                 (WANT_LIVE, terms.wants_live),
                 (WANT_CAUGHT_UP, terms.wants_caught_up),
+                (WANT_ATTEMPT, terms.wants_attempt),
                 (WANT_BRIDGE, self.cluster.is_some()),
             ]
             .into_iter()
@@ -459,6 +462,7 @@ impl Terms {
             id_scheme: None,
             wants_live: wants(connect, WANT_LIVE),
             wants_caught_up: wants(connect, WANT_CAUGHT_UP),
+            wants_attempt: wants(connect, WANT_ATTEMPT),
             // A client that relies on the property must not see a publisher's value, even while the cluster stores no senders.
             sender: match wants(connect, WANT_SENDER) {
                 true => SenderProperty::Removed,

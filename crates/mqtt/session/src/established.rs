@@ -65,6 +65,8 @@ pub(crate) struct Terms {
     pub(crate) wants_live: bool,
     /// It has asked for one at the end of its retained and of its queued messages.
     pub(crate) wants_caught_up: bool,
+    /// It has asked for the number of the attempt with each message of a share group.
+    pub(crate) wants_attempt: bool,
     /// Whether deliveries name their sender.
     pub(crate) sender: SenderProperty,
 }

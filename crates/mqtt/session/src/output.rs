@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use magpie_codec::{
@@ -144,6 +145,17 @@ pub enum Output {
         token: Token,
         /// The message.
         message: Arc<Message>,
+    },
+    /// The client has answered the message of a share group with an error. [`Delivered`](Self::Delivered) follows.
+    Refusal {
+        /// The token of the delivery.
+        token: Token,
+        /// The client's reason code.
+        reason: ReasonCode,
+        /// The message.
+        message: Arc<Message>,
+        /// When the message expires.
+        expires_at: Option<Instant>,
     },
     /// A QoS 1 or 2 [`Delivery`](crate::Delivery) has ended, and its slot in the window is free. This is emitted exactly once per delivery, unless the
     /// connection closes first.

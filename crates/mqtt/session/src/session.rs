@@ -177,6 +177,11 @@ impl Session {
         self.inflight.get(packet_id).is_some()
     }
 
+    /// The message of an unacknowledged delivery, unless the client has confirmed its receipt.
+    pub fn published(&self, packet_id: PacketId) -> Option<&Published> {
+        self.inflight.get(packet_id)?.published()
+    }
+
     /// The number of unacknowledged QoS 1 and 2 deliveries.
     pub fn inflight_len(&self) -> usize {
         self.inflight.len()

@@ -264,6 +264,7 @@ pub(crate) fn ticket_in(output: &Output) -> Option<Ticket> {
         | Output::Deliver { .. }
         | Output::SubscriptionChanged { .. }
         | Output::Receipt { .. }
+        | Output::Refusal { .. }
         | Output::Delivered { .. }
         | Output::Note(_)
         | Output::Close { .. } => None,

@@ -38,6 +38,7 @@ mod reading;
 mod receipts;
 mod replay;
 pub(crate) mod requester;
+mod share_failures;
 mod share_pause;
 mod shared;
 mod subscription_change;

@@ -189,7 +189,7 @@ impl<'a> NewHistory<'a> {
                     (Some(sink), _) => self
                         .control
                         .sinks()
-                        .with_id(sink)
+                        .owner_of(sink)
                         .map(|it| format!("the backlog of the sink {}", it.name)),
                     (None, [filter]) if !self.omits_history => {
                         Some(format!("the history of {}", filter.as_str()))

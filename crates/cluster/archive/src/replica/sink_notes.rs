@@ -1,5 +1,7 @@
 //! What a partition's leader remembers of a sink between two reports. It is not replicated.
 
+use std::sync::Arc;
+
 use magpie_codec::MessageId;
 use magpie_state::partition::SinkCursor;
 use tokio_util::sync::CancellationToken;
@@ -20,6 +22,8 @@ pub(crate) struct SinkNotes {
     pub(crate) last_error: Option<(u64, String)>,
     /// The message that the delivery cannot get past.
     pub(crate) blocked: Option<Blocked>,
+    /// For a companion: held while its dead letters are retried, dropped or expired.
+    pub(crate) turn: Arc<tokio::sync::Mutex<()>>,
     /// The last result, with the cursor and the size of the series for which it holds.
     pub(crate) measured: Option<((SinkCursor, u64), Backlog)>,
 }

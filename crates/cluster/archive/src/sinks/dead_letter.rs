@@ -1,11 +1,74 @@
 //! A dead letter is the copy of a message that a receiver has rejected, with user properties that say why.
 
-use magpie_codec::{Message, MessageProperties, Text, TopicName};
+use std::sync::Arc;
+
+use magpie_codec::{Message, MessageProperties, QoS, Text, TopicName};
 use magpie_sink::Event;
 use magpie_state::{ORIGINAL_ID_PROPERTY, ORIGINAL_TOPIC_PROPERTY, Sink};
 
 /// The user property that marks a dead letter. Its value is the name of the sink.
 const SINK_PROPERTY: &str = "magpie-dead-letter";
+const REASON_PROPERTY: &str = "magpie-reason";
+const TIME_PROPERTY: &str = "magpie-original-time";
+const OMITTED_PROPERTY: &str = "magpie-omitted-bytes";
+
+/// A dead letter that is read back.
+pub(super) struct Letter {
+    /// The rejected message, without its client id and its RETAIN flag.
+    pub(super) original: Event,
+    pub(super) reason: String,
+    /// When it became a dead letter, in Unix milliseconds.
+    pub(super) failed_ms: u64,
+    /// The size of the payload, if the letter lacks it.
+    pub(super) omitted_bytes: Option<u64>,
+}
+
+impl Letter {
+    /// The reverse of [`of`]. Returns `None` for any other message, because clients can publish to a
+    /// custom dead-letter topic.
+    pub(super) fn open(sink: &Sink, copy: &Event) -> Option<Self> {
+        if copy.client_id.is_some() || !is_from(sink, &copy.message) {
+            return None;
+        }
+        let mut message = Message::clone(&copy.message);
+        let mut properties = message.properties.take()?;
+        let mut pairs = std::mem::take(&mut properties.user_properties)
+            .into_iter()
+            .peekable();
+        let mut next = |name: &str| Some(pairs.next_if(|it| it.0.as_str() == name)?.1);
+        next(SINK_PROPERTY)?;
+        let reason = next(REASON_PROPERTY)?.to_string();
+        message.topic = TopicName::try_from(next(ORIGINAL_TOPIC_PROPERTY)?.as_str()).ok()?;
+        let id = next(ORIGINAL_ID_PROPERTY)?.parse().ok()?;
+        let published_ms: u64 = next(TIME_PROPERTY)?.parse().ok()?;
+        // A publisher's own property of this name comes with a payload.
+        let omitted = message
+            .payload
+            .is_empty()
+            .then(|| next(OMITTED_PROPERTY))
+            .flatten();
+        properties.user_properties = pairs.collect();
+        if let Some(interval_s) = &mut properties.expiry_interval_s {
+            let age_s = copy.published_ms.saturating_sub(published_ms) / 1000;
+            *interval_s = interval_s.saturating_add(age_s.try_into().unwrap_or(u32::MAX));
+        }
+        message.properties = (*properties != MessageProperties::default()).then_some(properties);
+        Some(Self {
+            original: Event {
+                id,
+                published_ms,
+                qos: QoS::AtLeastOnce,
+                retain: false,
+                client_id: None,
+                message: Arc::new(message),
+                line: None,
+            },
+            reason,
+            failed_ms: copy.published_ms,
+            omitted_bytes: omitted.and_then(|it| it.parse().ok()),
+        })
+    }
+}
 
 /// Returns `None` if the message is a dead letter of one of `all` sinks, so that they cannot pass one back and forth. The mark alone does not
 /// make it one, because any publisher can set that. A message above `bytes_max` loses its payload and properties.
@@ -28,13 +91,13 @@ pub(super) fn of(
     };
     let mut added = vec![
         (SINK_PROPERTY, sink.name.clone()),
-        ("magpie-reason", reason.to_owned()),
+        (REASON_PROPERTY, reason.to_owned()),
         (ORIGINAL_TOPIC_PROPERTY, original.topic.as_str().to_owned()),
         (ORIGINAL_ID_PROPERTY, event.id.to_string()),
-        ("magpie-original-time", event.published_ms.to_string()),
+        (TIME_PROPERTY, event.published_ms.to_string()),
     ];
     if original.bytes() > bytes_max {
-        added.push(("magpie-omitted-bytes", original.payload.len().to_string()));
+        added.push((OMITTED_PROPERTY, original.payload.len().to_string()));
         (letter.payload, letter.properties) = Default::default();
     }
     let added = added.into_iter().map(|(name, value)| {
@@ -96,6 +159,9 @@ mod tests {
             pause: None,
             is_suspended: false,
             stores_qos0: false,
+            dead_letter_bytes: None,
+            are_letters_full: false,
+            gap: None,
         }];
         let letter_of = |message| {
             let event = Event {

@@ -36,6 +36,8 @@ const PAGE_LIFETIME: Duration = Duration::from_secs(1);
 const READ_PAUSE: Duration = Duration::from_millis(10);
 /// The same after a batch, so that the next one can fill.
 const BATCH_PAUSE: Duration = Duration::from_millis(20);
+/// A batch that waits to fill up is read again this many times, because it may be full earlier.
+const FILL_READS: u32 = 8;
 /// The pause after a failed request doubles up to this.
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// The pages behind the present one in which a link may look for a witness.
@@ -61,6 +63,8 @@ pub(super) struct Delivery<'a> {
     has_passed_messages: bool,
     committed_at: Instant,
     batch: BatchLimit,
+    /// When the next batch was first found with a message, if it waits to fill up.
+    filling_since: Option<Instant>,
     blocked: Option<Blocked>,
     backoff: Duration,
 }
@@ -70,6 +74,8 @@ enum Next {
     Continue,
     /// No message is left. The next read follows after at least this time.
     Wait(Duration),
+    /// The batch waits this long to fill up.
+    Fill(Duration),
     /// The receiver has asked this node to wait.
     Delay(Duration),
     Retry(String),
@@ -111,7 +117,7 @@ impl<'a> Delivery<'a> {
         let delivery = Self {
             sinks,
             partition,
-            archive: Archive::of(&sinks.groups, partition)?,
+            archive: Archive::of(&sinks.handle.partitions.groups, partition)?,
             outlet,
             committed: cursor.clone(),
             cursor,
@@ -122,6 +128,7 @@ impl<'a> Delivery<'a> {
             has_passed_messages: false,
             committed_at: Instant::now(),
             batch: BatchLimit::NONE,
+            filling_since: None,
             blocked: None,
             backoff: Duration::ZERO,
         };
@@ -159,6 +166,13 @@ impl<'a> Delivery<'a> {
                         () = self.outlet.closed.cancelled() => {}
                     }
                 }
+                Next::Fill(pause) => {
+                    self.commit_messages().await?;
+                    tokio::select! {
+                    () = link.keep_alive() => {}
+                    () = self.outlet.sleep(pause) => {}
+                    }
+                }
                 Next::Delay(rest) => self.wait(rest).await?,
                 Next::Retry(reason) => self.back_off(reason).await?,
                 Next::Refused(reason) => {
@@ -173,7 +187,8 @@ impl<'a> Delivery<'a> {
 
     async fn deliver_page(&mut self, link: &mut Link, batch_max: usize, upto: u64) -> Option<Next> {
         let outlet = self.outlet;
-        let permits = (self.sinks.outlets.borrow()).permits_per_sender(self.sinks.memory_max);
+        let memory_max = self.sinks.handle.partitions.config.memory_max;
+        let permits = self.sinks.outlets.borrow().permits_per_sender(memory_max);
         let _permit = outlet.senders.acquire_many(permits).await.ok()?;
         let forgotten = self.forgotten_erasure();
         let page = match self
@@ -183,6 +198,9 @@ impl<'a> Delivery<'a> {
             Ok(page) => page,
             Err(error) => return Some(Next::Retry(format!("cannot read the backlog: {error}"))),
         };
+        if let Some(pause) = self.time_to_fill(&page, batch_max, upto) {
+            return Some(Next::Fill(pause));
+        }
         (self.window_end, self.omitted_in_page) = (page.window_end(), SinkOmissions::default());
         let read_at = Instant::now();
         let mut done = 0;
@@ -261,6 +279,7 @@ impl<'a> Delivery<'a> {
             }
         }
         link.forget();
+        self.filling_since = None;
         // The backlog keeps a window's messages until a cursor behind it is committed.
         self.has_passed_messages |= page.has_skipped || self.committed.window.is_some();
         self.pass(page.end, page.omitted);
@@ -269,6 +288,18 @@ impl<'a> Delivery<'a> {
             true if done > 0 && batch_max > 1 => Next::Wait(BATCH_PAUSE),
             true => Next::Wait(READ_PAUSE),
         })
+    }
+
+    /// The time until the next read, if the page is the whole backlog and should wait for more messages.
+    fn time_to_fill(&mut self, page: &Page, batch_max: usize, upto: u64) -> Option<Duration> {
+        let wait = self.outlet.batch_wait;
+        let can_grow = page.end.done >= upto && self.window_end <= self.cursor.done;
+        if wait.is_zero() || !can_grow || !(1..batch_max).contains(&page.sendable()) {
+            return None;
+        }
+        let since = self.filling_since.get_or_insert_with(Instant::now);
+        let rest = wait.saturating_sub(since.elapsed());
+        (!rest.is_zero()).then(|| rest.min(wait / FILL_READS))
     }
 
     /// Decides what follows a request that has failed.
@@ -347,12 +378,12 @@ impl<'a> Delivery<'a> {
         batch_max: usize,
     ) -> Result<Page, magpie_history::Error> {
         self.archive.follow(upto).await?;
-        self.sinks.groups.await_time().await;
+        self.sinks.handle.partitions.groups.await_time().await;
         let reader = PageReader {
             archive: Arc::clone(&self.archive),
             outlet: Arc::clone(self.outlet),
             partition: self.partition,
-            scheme: self.sinks.control.id_scheme(),
+            scheme: self.sinks.handle.control.id_scheme(),
             cursor,
             window_end,
             batch_max,
@@ -402,7 +433,13 @@ impl<'a> Delivery<'a> {
             Backoff::Background.pause().await;
             (!self.outlet.is_closed()).then_some(())?;
         }
-        let all = (self.sinks.control).state(|state| state.sinks().sinks.clone());
+        let outlet = self.outlet;
+        let handle = &self.sinks.handle;
+        let has_companion = outlet
+            .companion
+            .get_or_init(|| handle.until_letters_are_kept(&outlet.sink));
+        outlet.closed.run_until_cancelled(has_companion).await?;
+        let all = handle.all();
         let letter = dead_letter::of(
             &self.outlet.sink,
             &all,
@@ -483,7 +520,7 @@ impl<'a> Delivery<'a> {
         self.note_error(reason);
         self.commit_messages().await?;
         // If this fails, the next attempt meets the same refusal.
-        let _ = self.sinks.control.propose(command).await;
+        let _ = self.sinks.handle.control.propose(command).await;
         self.outlet.sleep(BACKOFF_MAX).await;
         Some(())
     }

@@ -9,15 +9,17 @@ use magpie_control::{ControlGroup, ControlPlane, Members};
 use magpie_partitions::query::RetryPause;
 use magpie_partitions::{Error, Partitions};
 use magpie_sink::{Destination, Origin};
-use magpie_state::control::{ControlCommand, ControlState};
+use magpie_state::Version;
+use magpie_state::control::{ControlCommand, ControlState, Requirement};
 use magpie_state::{
     ClusterId, PartitionId, SINK_BYTES_DEFAULT, SINK_BYTES_MIN, SINK_FILTERS_MAX, Sink, SinkChange,
     SinkDestination, SinkStart,
 };
+use magpie_task::{Backoff, Live};
 
 use super::skips::SinkSkips;
 use super::{SinkTasks, status};
-use crate::{SettleQos0, SinkStatus};
+use crate::{SettleQos0, SinkStatus, proto};
 
 const NAME_BYTES_MAX: usize = 64;
 /// The longest filter or dead-letter topic. Every partition stores the filters.
@@ -36,6 +38,8 @@ pub struct NewSink {
     pub bytes_max: Option<u64>,
     /// By default `$events/dead-letters/NAME`.
     pub dead_letter_topic: Option<String>,
+    /// The budget of its dead letters; by default a quarter of that of its backlog.
+    pub dead_letter_bytes: Option<u64>,
     /// Its first message.
     pub start: SinkStart,
     /// Whether it gets the QoS 0 messages too.
@@ -57,6 +61,8 @@ pub struct SinkUpdate {
     pub destination: Option<Destination>,
     /// The budget of its backlog.
     pub bytes_max: Option<u64>,
+    /// See [`NewSink::dead_letter_bytes`].
+    pub dead_letter_bytes: Option<Option<u64>>,
     /// Whether it collects the QoS 0 messages from now on.
     pub stores_qos0: Option<bool>,
 }
@@ -97,6 +103,7 @@ pub struct Sinks {
     pub(super) control: ControlGroup,
     pub(super) members: Members,
     settle_qos0: SettleQos0,
+    pub(super) last_round: Arc<Live<Vec<SinkStatus>>>,
     /// The messages that this node has kept out of the partitions' logs, and so out of sinks.
     pub skips: Arc<SinkSkips>,
 }
@@ -109,6 +116,7 @@ impl Sinks {
             control: plane.control.clone(),
             members: plane.members.clone(),
             settle_qos0,
+            last_round: Arc::default(),
             skips: Arc::default(),
         }
     }
@@ -134,6 +142,16 @@ impl Sinks {
         Box::pin(status::collect(self))
     }
 
+    /// The status of a second ago, if this node leads the control group. It asks no partition.
+    pub fn last_round(&self) -> Arc<Vec<SinkStatus>> {
+        self.last_round.get()
+    }
+
+    /// The budget of a sink's dead letters in the cluster's data format.
+    pub fn dead_letter_budget(&self, sink: &Sink) -> u64 {
+        sink.dead_letter_budget(self.control.format().get())
+    }
+
     /// The QoS 0 and direct messages that each sink has skipped, by its id. Each node counts them from its start.
     pub fn skips(&self) -> BoxFuture<'_, BTreeMap<u64, u64>> {
         Box::pin(status::skipped(self))
@@ -152,6 +170,7 @@ impl Sinks {
             cluster: self.bridge_name(),
             clock: self.partitions.clock.clone(),
             partitions: self.control.state(|state| state.settings().partitions),
+            is_strict: self.control.allows(Version::DEAD_LETTERS),
         }
     }
 
@@ -160,6 +179,9 @@ impl Sinks {
     /// # Errors
     /// See [`SinkError`].
     pub fn check_destination(&self, destination: &Destination) -> Result<(), SinkError> {
+        if destination.batch_wait_ms.is_some() && !self.control.allows(Version::BATCH_WAITS) {
+            return Err(Error::TooNew(Requirement::BATCH_WAITS).into());
+        }
         let checked = destination.validate();
         checked.map_err(|error| invalid(error.field, error.to_string()))
     }
@@ -217,6 +239,9 @@ impl Sinks {
                 pause: None,
                 is_suspended: false,
                 stores_qos0: new.stores_qos0,
+                dead_letter_bytes: new.dead_letter_bytes,
+                are_letters_full: false,
+                gap: None,
             };
             // A partition that returns could commit messages before it has the sink.
             self.partitions.outages().check_all()?;
@@ -239,6 +264,7 @@ impl Sinks {
                 destination: update.destination.map(|it| SinkDestination(it.to_bytes())),
                 bytes_max: update.bytes_max,
                 stores_qos0: update.stores_qos0,
+                dead_letter_bytes: update.dead_letter_bytes.map(|it| [it]),
             };
             self.change_sink(name, change).await
         })
@@ -252,7 +278,8 @@ impl Sinks {
         self.change_sink(name, SinkChange::Pause)
     }
 
-    /// Makes a paused sink send again, and a suspended one collect again. The messages that it has missed are not sent.
+    /// Makes a paused sink send again, and a suspended one collect again. It forgets its gap; the
+    /// messages that it has missed are not sent.
     ///
     /// # Errors
     /// See [`SinkError`].
@@ -289,7 +316,7 @@ impl Sinks {
         self.change_sink(name, SinkChange::Remove)
     }
 
-    fn sink_named(&self, name: &str) -> Option<Sink> {
+    pub(super) fn sink_named(&self, name: &str) -> Option<Sink> {
         let control = &self.control;
         control.state(|state| state.sinks().named(name).cloned())
     }
@@ -320,6 +347,22 @@ impl Sinks {
         (self.settle_qos0)().await;
         Ok(done
             .map_err(|_| Error::Unknown("a partition has not taken the change of the sinks yet"))?)
+    }
+
+    /// Resolves when the partition of a sink's dead letters has its companion, unless it has no
+    /// budget for them. The partitions learn of a new sink at different times.
+    pub(super) async fn until_letters_are_kept(&self, sink: &Sink) {
+        let partition = sink.dead_letter_partition(self.partitions.count());
+        let has_companion = |reply: proto::SinkStatusReply| {
+            reply.sinks.iter().any(|it| it.id == sink.companion_id())
+        };
+        while self.dead_letter_budget(sink) > 0
+            && !status::report(self, partition.0)
+                .await
+                .is_some_and(has_companion)
+        {
+            Backoff::Background.pause().await;
+        }
     }
 
     /// Resolves when a partition has at least this revision of the sinks, or is unavailable.

@@ -7,9 +7,8 @@ use std::time::Duration;
 use magpie_codec::TopicFilter;
 use magpie_partitions::Clock;
 use magpie_sink::{Destination, Origin, Sender};
-use magpie_state::Sink;
-use magpie_state::partition::SinkRules;
-use tokio::sync::{Semaphore, watch};
+use magpie_state::{Sink, Version};
+use tokio::sync::{OnceCell, Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -28,7 +27,9 @@ const LOOK_PAUSE: Duration = Duration::from_millis(50);
 /// The sinks at one revision.
 #[derive(Default)]
 pub(super) struct Outlets {
-    pub(super) rules: SinkRules,
+    pub(super) sinks: magpie_state::Sinks,
+    /// The cluster's data format at that revision.
+    pub(super) format: Option<Version>,
     /// The sinks that are not paused.
     pub(super) running: Vec<Arc<Outlet>>,
 }
@@ -54,15 +55,20 @@ pub(super) struct Outlet {
     pub(super) rejections: parking_lot::Mutex<Rejections>,
     /// See [`Destination::pause_senders`].
     pub(super) pause_senders: Option<NonZeroU8>,
+    /// See [`Destination::batch_wait_ms`].
+    pub(super) batch_wait: Duration,
+    /// Set once the partition of the dead letters is known to keep them.
+    pub(super) companion: OnceCell<()>,
     pub(super) closed: CancellationToken,
     /// The receiver has asked for no request before this time.
     delayed_until: parking_lot::Mutex<Option<Instant>>,
 }
 
 impl Outlet {
-    async fn open(sink: Sink, origin: Origin) -> Self {
+    pub(super) async fn open(sink: Sink, origin: Origin) -> Self {
         let destination = Destination::from_bytes(&sink.destination.0);
         let pause_senders = destination.as_ref().ok().and_then(|it| it.pause_senders);
+        let batch_wait_ms = destination.as_ref().ok().and_then(|it| it.batch_wait_ms);
         let clock = origin.clock.clone();
         // This may read the system's CA files.
         let sender = magpie_task::spawn_blocking(move || {
@@ -85,6 +91,8 @@ impl Outlet {
             senders: Semaphore::new(SENDERS_MAX),
             rejections: parking_lot::Mutex::default(),
             pause_senders,
+            batch_wait: Duration::from_millis(batch_wait_ms.map_or(0, |it| it.get().into())),
+            companion: OnceCell::new(),
             closed: CancellationToken::new(),
             delayed_until: parking_lot::Mutex::default(),
         }
@@ -118,22 +126,24 @@ pub(super) async fn follow(handle: &Sinks, current: watch::Sender<Arc<Outlets>>)
     loop {
         let known = Arc::clone(&current.borrow());
         let changed = handle.control.state(|state| {
-            (state.sinks().revision > known.rules.revision).then(|| state.sinks().clone())
+            let is_newer = state.sinks().revision > known.sinks.revision;
+            is_newer.then(|| (state.sinks().clone(), Some(state.version())))
         });
-        if let Some(sinks) = changed {
+        if let Some((sinks, format)) = changed {
             handle.skips.follow(&sinks.sinks);
-            let rules = sinks.rules();
             let mut running = Vec::new();
-            for sink in sinks.sinks.into_iter().filter(|it| it.pause.is_none()) {
-                let same = known
-                    .running
-                    .iter()
-                    .find(|it| it.sink.revision == sink.revision);
+            for sink in sinks.sinks.iter().filter(|it| it.pause.is_none()) {
+                // A new data format may change how a sender evaluates its template.
+                let mut same = known.running.iter().filter(|_| known.format == format);
+                let same = same.find(|it| it.sink.revision == sink.revision);
                 running.push(match same {
                     Some(same) => Arc::clone(same),
                     None => {
-                        let origin = handle.origin(&sink.name);
-                        Arc::new(Outlet::open(sink, origin).await)
+                        let origin = Origin {
+                            is_strict: format >= Some(Version::DEAD_LETTERS),
+                            ..handle.origin(&sink.name)
+                        };
+                        Arc::new(Outlet::open(sink.clone(), origin).await)
                     }
                 });
             }
@@ -142,7 +152,11 @@ pub(super) async fn follow(handle: &Sinks, current: watch::Sender<Arc<Outlets>>)
                     old.closed.cancel();
                 }
             }
-            current.send_replace(Arc::new(Outlets { rules, running }));
+            current.send_replace(Arc::new(Outlets {
+                sinks,
+                format,
+                running,
+            }));
         }
         drop(known);
         tokio::time::sleep(LOOK_PAUSE).await;

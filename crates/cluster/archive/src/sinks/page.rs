@@ -210,7 +210,9 @@ impl PageReader {
             let entry = found.entry();
             let is_gone = entry.is_none_or(|it| now.has_passed(archived_of(&it).expires_ms()));
             let due = entry.filter(|it| !is_gone && is_wanted.is_none_or(|f| f(it)));
-            let event = due.map(|it| self.event_of(&it)).transpose();
+            let event = due
+                .map(|it| event_of(&self.archive, self.partition, self.scheme, &it))
+                .transpose();
             let Ok(mut event) = event else {
                 return ControlFlow::Break(Err(Error::Malformed));
             };
@@ -258,30 +260,35 @@ impl PageReader {
         }
         Ok(page)
     }
+}
 
-    fn event_of(&self, entry: &Entry<'_>) -> Result<Event, Error> {
-        let decoded = archived_of(entry).decode(self.partition, Position(entry.position));
-        let mut decoded = decoded.map_err(|_| Error::Malformed)?;
-        let has_edits = |state: &PartitionState| {
-            let rules = state.history().rules().map(|it| it.0);
-            HistoryRule::edit_window_s(rules, &decoded.message.topic).is_some()
-        };
-        if decoded.message.has_unverified_amendment()
-            && (decoded.message.claims_id_of(self.scheme)
-                || self.archive.group.with_state(has_edits))
-        {
-            decoded.message = decoded.message.without_amendment().into();
-        }
-        Ok(Event {
-            id: MessageId::new(self.partition.0, entry.position, self.scheme),
-            published_ms: decoded.published_ms,
-            qos: decoded.qos,
-            retain: decoded.retain,
-            client_id: Some(decoded.publisher.0).filter(|it| !it.is_empty()),
-            message: decoded.message,
-            line: None,
-        })
+/// Decodes an entry of a partition's files.
+pub(super) fn event_of(
+    archive: &Archive,
+    partition: PartitionId,
+    scheme: IdScheme,
+    entry: &Entry<'_>,
+) -> Result<Event, Error> {
+    let decoded = archived_of(entry).decode(partition, Position(entry.position));
+    let mut decoded = decoded.map_err(|_| Error::Malformed)?;
+    let has_edits = |state: &PartitionState| {
+        let rules = state.history().rules().map(|it| it.0);
+        HistoryRule::edit_window_s(rules, &decoded.message.topic).is_some()
+    };
+    if decoded.message.has_unverified_amendment()
+        && (decoded.message.claims_id_of(scheme) || archive.group.with_state(has_edits))
+    {
+        decoded.message = decoded.message.without_amendment().into();
     }
+    Ok(Event {
+        id: MessageId::new(partition.0, entry.position, scheme),
+        published_ms: decoded.published_ms,
+        qos: decoded.qos,
+        retain: decoded.retain,
+        client_id: Some(decoded.publisher.0).filter(|it| !it.is_empty()),
+        message: decoded.message,
+        line: None,
+    })
 }
 
 /// The last log index of the window that begins behind `done`: the end of the next run with messages, so that its file can be deleted, or

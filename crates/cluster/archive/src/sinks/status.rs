@@ -47,6 +47,8 @@ pub struct SinkStatus {
     pub delivered: u64,
     /// The number of messages that the receiver has rejected.
     pub dead_letters: u64,
+    /// The dead letters that it keeps; `None` without a budget for them, or without a whole report.
+    pub letters: Option<KeptLetters>,
     /// The number of messages that were not collected because it was suspended.
     pub missed: u64,
     /// The messages in its backlog that it has not sent.
@@ -59,6 +61,17 @@ pub struct SinkStatus {
     pub last_error: Option<(u64, String)>,
     /// The message that each blocked partition waits for, the longest waiting first.
     pub blocking: Vec<BlockingMessage>,
+}
+
+/// The dead letters of a sink that are neither retried nor dropped.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct KeptLetters {
+    /// Their number.
+    pub count: u64,
+    /// The size of one copy of them.
+    pub bytes: u64,
+    /// The number of those that were not kept, for lack of space.
+    pub missed: u64,
 }
 
 /// Asks the leader of a partition once.
@@ -85,6 +98,9 @@ pub(crate) async fn collect(handle: &Sinks) -> Vec<SinkStatus> {
     let now_ms = handle.partitions.clock.later_ms();
     let status_of = |sink: Sink| {
         let reported = replies.iter().flatten().flat_map(|reply| &reply.sinks);
+        let companion = reported
+            .clone()
+            .find(|it| it.id == sink.companion_id() && it.is_complete);
         let parts: Vec<_> = reported.filter(|it| it.id == sink.id).collect();
         let sum = |figure: fn(&proto::SinkReport) -> u64| parts.iter().map(|it| figure(it)).sum();
         let oldest_ms = parts.iter().filter_map(|it| it.oldest_ms).min();
@@ -108,6 +124,11 @@ pub(crate) async fn collect(handle: &Sinks) -> Vec<SinkStatus> {
             is_reading_history: parts.iter().any(|it| it.is_reading_history),
             delivered: sum(|it| it.delivered),
             dead_letters: sum(|it| it.dead_letters),
+            letters: companion.map(|it| KeptLetters {
+                count: it.messages,
+                bytes: it.bytes,
+                missed: it.missed,
+            }),
             missed: sum(|it| it.missed),
             omissions: SinkOmissions {
                 filtered: sum(|it| it.filtered),

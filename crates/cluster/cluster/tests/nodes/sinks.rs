@@ -35,6 +35,7 @@ fn sink(name: &str, filters: &[&str], receiver: &Receiver, batch: Option<u32>) -
         destination: receiver.destination(batch),
         bytes_max: None,
         dead_letter_topic: None,
+        dead_letter_bytes: None,
         start: SinkStart::Now,
         stores_qos0: false,
     }

@@ -338,6 +338,7 @@ fn to_proto(assigned: Assigned) -> proto::Dealt {
         filter: assigned.filter.to_string(),
         position: assigned.position.0,
         qos: assigned.qos as u32,
+        failures: assigned.failures.into(),
         index: assigned.index,
     }
 }
@@ -360,6 +361,7 @@ fn from_proto(assigned: proto::Dealt) -> Option<Assigned> {
         position: Position(assigned.position),
         qos: QoS::from_u8(u8::try_from(assigned.qos).ok()?)?,
         index: assigned.index,
+        failures: u8::try_from(assigned.failures).ok()?,
     })
 }
 

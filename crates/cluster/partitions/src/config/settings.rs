@@ -241,6 +241,21 @@ magpie_config::settings! {
         #[setting(ClusterWide)]
         #[bounds(1.., "must be at least 1")]
         pub share_window: usize = 256,
+        /// A QoS 1 message of a shared subscription becomes a dead letter when this many connections
+        /// have ended before they acknowledged it. With 0, it is redelivered without end.
+        #[setting(ClusterWide)]
+        #[bounds(Vec::from_iter((4..=100).chain([0])), "must be 4 to 100, or 0 to count no failures")]
+        pub share_attempts_max: u8 = 5,
+        /// Disconnects a member of a shared subscription that owes an acknowledgement, and has sent none
+        /// for this long. That counts as a failure of its messages. 0s turns it off.
+        #[serde(with = "humantime_serde")]
+        #[setting(ClusterWide)]
+        pub share_ack_timeout: Duration = Duration::ZERO,
+        /// The most bytes of dead letters of shared subscriptions in each partition, and at most a quarter
+        /// of its share of `message_hold_bytes`. Messages that members refuse may take half, and further
+        /// ones are discarded. Beyond the limit, a message that ends connections is redelivered.
+        #[setting(ClusterWide)]
+        pub share_dead_letter_bytes: ByteSize = ByteSize::mib(64),
         /// How long a node waits after the last unsubscription from a filter before it informs the other nodes, in case a client subscribes again.
         #[serde(with = "humantime_serde")]
         #[setting(ClusterWide)]

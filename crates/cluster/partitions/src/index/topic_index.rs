@@ -313,6 +313,12 @@ impl TopicIndex {
         taken.search
     }
 
+    /// About when a message was published; `None` if the index lacks it.
+    pub(super) fn published_ms(&self, position: Position) -> Option<u64> {
+        self.at(&[position]).first()?;
+        Some(self.times.published_ms(position))
+    }
+
     /// Those of the messages at these positions that there are.
     pub(super) fn at(&self, positions: &[Position]) -> Vec<Found> {
         let found = positions.iter().filter_map(|position| {

@@ -64,6 +64,13 @@ impl ControlState {
         if !self.members.keys().eq(confirmed) {
             return refused("the members have changed");
         }
+        let adds_companions =
+            self.version < Version::DEAD_LETTERS && raise.to >= Version::DEAD_LETTERS;
+        if adds_companions && !self.sinks.sinks.is_empty() {
+            // The partitions copy the rules of sinks only after a change of their revision.
+            self.sinks.revision += 1;
+            self.changed.insert(rows::sinks_key());
+        }
         self.version = raise.to;
         self.raise = None;
         self.changed.insert(rows::settings_key());

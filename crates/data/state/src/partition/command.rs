@@ -181,6 +181,8 @@ pub enum PartitionCommand {
     History(super::HistoryCommand),
     /// Changes the sinks, or moves the cursor of one.
     Sinks(Box<super::SinkCommand>),
+    /// Changes the dead letters of a shared subscription.
+    Letters(Box<super::LetterCommand>),
     /// Publishes push events, and moves their [cursor](super::PartitionState::push_cursor).
     Push(Box<PushStep>),
     /// As [`Push`](Self::Push), for events whose properties name the [sources](crate::Source) of
@@ -318,6 +320,7 @@ layout! {
         62 => ForgetErasures { upto } since ERASURE,
         63 => AnnounceErasures { upto } since FORMER_CHAT_NOTICES,
         65 => Sinks(command) since SINKS with (command),
+        66 => Letters(command) since DEAD_LETTERS,
     }
     except {
         // The records of a batch have their own formats.

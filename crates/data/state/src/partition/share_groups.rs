@@ -8,6 +8,7 @@
 //!                     returned: the member left or disconnected
 //! ```
 //! In an ordered group, the messages of a departed member go back to the log instead; see [`order`].
+//! A message that members keep failing on, or refuse, becomes a dead letter; see [`failures`].
 //!
 //! A group begins with its first member and ends with its last. Messages up to `next` have been assigned, and are `open` until they are
 //! done. Later messages stay in the log, so a group without a connected member takes the same space however many are queued.
@@ -16,14 +17,17 @@
 
 mod batches;
 mod derived;
+mod failures;
 mod group;
 mod journal;
+mod letters;
 mod open;
 mod order;
 mod pause;
 mod restore;
 mod row;
 mod too_large;
+mod unfinished;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Bound;
@@ -33,10 +37,15 @@ use magpie_codec::{QoS, TopicFilter, TopicName};
 
 pub use self::derived::{ASSIGNMENT_BYTES, Assigned};
 use self::derived::{Derived, group_memory, member_memory};
+pub use self::failures::LETTERS_IN_A_ROW_MAX;
 use self::group::Fate;
 pub use self::group::{ShareGroup, ShareMember};
 use self::journal::Journal;
+use self::letters::Letters;
+pub use self::letters::{DeadLetter, DeadLetters, LetterCommand};
 pub(super) use self::too_large::TooLarge;
+use self::unfinished::EndedGroups;
+pub use self::unfinished::Unfinished;
 use super::limits::weights::Extras;
 use super::{Changed, GroupAssignments, MemoryWeights, OrderedAssignments};
 use crate::record::ShareSession;
@@ -77,6 +86,8 @@ pub struct ShareGroups {
     groups: BTreeMap<ShareGroupId, ShareGroup>,
     derived: Derived,
     journal: Journal,
+    letters: Letters,
+    ended: EndedGroups,
 }
 
 /// The messages of a member that may have been sent at QoS 2.
@@ -169,6 +180,11 @@ impl ShareGroups {
         self.groups.get(&group)
     }
 
+    /// Looks up the group of a shared subscription.
+    pub fn named(&self, filter: &TopicFilter) -> Option<&ShareGroup> {
+        self.groups.get(self.derived.by_filter.get(filter)?)
+    }
+
     /// The share groups that have returned messages to reassign, or topics that are [behind](ShareGroup::behind).
     pub fn with_returned(&self) -> impl Iterator<Item = &ShareGroup> {
         let groups = self.derived.with_returned.iter();
@@ -224,11 +240,12 @@ impl ShareGroups {
         self.generation() + self.steps
     }
 
-    /// Positions of the messages that share groups have assigned and that are not finished, in no particular order and possibly with
-    /// duplicates.
+    /// Positions of the open messages and of the dead letters, in no particular order and possibly
+    /// with duplicates.
     pub fn held(&self) -> impl Iterator<Item = Position> + '_ {
         let groups = self.derived.with_open.iter();
-        groups.flat_map(|group| self.groups[group].open.positions())
+        let open = groups.flat_map(|group| self.groups[group].open.positions());
+        open.chain(self.letters.positions())
     }
 
     /// The topics that lag behind their [ordered](ShareGroup::is_in_order) share group, in no particular order. Each topic's messages after
@@ -252,7 +269,7 @@ impl ShareGroups {
     }
 
     pub(super) fn memory(&self, weights: &MemoryWeights) -> u64 {
-        self.derived.memory(weights)
+        self.derived.memory(weights) + self.letters.memory()
     }
 
     /// The memory of a connection's members, each counted with its group.
@@ -306,6 +323,7 @@ impl ShareGroups {
             let mut group = ShareGroup::new(id, filter.compact(), place);
             self.derived.add_group(&mut group);
             self.groups.insert(id, group);
+            self.letters.set_orphaned(filter, None, changed);
             changed.insert(row::group_key(id));
         }
         let Some(group) = self.groups.get_mut(&id) else {
@@ -487,7 +505,9 @@ impl ShareGroups {
             return;
         };
         let group = self.groups.get_mut(group).expect("a member is of a group");
-        group.done(member, positions, &mut self.derived, changed);
+        if group.remove_finished(member, positions, &mut self.derived, changed) {
+            group.set_letters_in_a_row(0, changed);
+        }
     }
 
     pub(super) fn assign(
@@ -539,7 +559,11 @@ impl ShareGroups {
         changed.insert(row::member_key(id, member));
         if group.members.is_empty() {
             // The group ends with its last member.
+            if gone.qos > QoS::AtMostOnce {
+                self.ended.note(group);
+            }
             changed.insert(row::group_key(id));
+            changed.extend(row::keys_of_failures(group, |_| true));
             group.open.clear(changed);
             let behind = group.order.iter().flat_map(|order| order.behind.keys());
             changed.extend(behind.map(|topic| row::behind_key(id, topic)));
@@ -563,15 +587,21 @@ impl ShareGroups {
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
-        row::keys(&self.groups)
+        row::keys(&self.groups).chain(self.letters.keys(|_| true))
     }
 
     pub(super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
+        if Letters::has_kind_of(key) {
+            return self.letters.value(key);
+        }
         row::value(&self.groups, key)
     }
 
     pub(super) fn load(&mut self, key: Bytes, value: Bytes) -> Result<(), DecodeError> {
         self.journal.note_any();
+        if Letters::has_kind_of(&key) {
+            return self.letters.load(key, value);
+        }
         row::load(&mut self.groups, &mut self.derived, key, value)
     }
 }

@@ -31,6 +31,7 @@ layout! {
         25 => EraseRetained { topic, owner } since ERASURE,
         27 => PauseShare { member, sent } since SHARE_PAUSES,
         28 => ResumeShare { member } since SHARE_PAUSES,
+        29 => ShareFailed(failure) since DEAD_LETTERS,
         30 => TopicMembership(record) since MEMBERSHIPS with (record),
         31 => CountLost { client, epoch, messages } since LOSS_COUNTS,
         40 => ClientSeen { client, at_ms } since LAST_SEEN,

@@ -18,6 +18,9 @@ pub(crate) fn sink(name: &str) -> Box<Sink> {
         pause: None,
         is_suspended: false,
         stores_qos0: false,
+        dead_letter_bytes: None,
+        are_letters_full: false,
+        gap: None,
     })
 }
 
@@ -52,7 +55,12 @@ fn a_failure_from_before_the_operators_change_has_no_effect() {
     let fail = |sinks: &mut Sinks| {
         let (revision, reason) = (1, "401".to_owned());
         sinks.apply(SinkChange::Fail { revision, reason }).unwrap();
-        sinks.apply(SinkChange::Suspend { revision }).unwrap();
+        sinks
+            .apply(SinkChange::Suspend {
+                revision,
+                from_ms: None,
+            })
+            .unwrap();
         (sinks.sinks[0].pause.clone(), sinks.sinks[0].is_suspended)
     };
     let failed = Some(SinkPause::Failed("401".to_owned()));
@@ -82,4 +90,63 @@ fn debug_output_hides_the_destination() {
         shown.contains("chat/#") && !shown.contains("201"),
         "{shown}"
     );
+}
+
+#[test]
+fn the_gap_spans_all_suspensions_until_a_resume() {
+    let mut sinks = Sinks::default();
+    sinks.apply(SinkChange::Add(sink("db"))).unwrap();
+    sinks.apply(SinkChange::Pause(1)).unwrap();
+    let revision = 2;
+    for at_ms in [100, 300] {
+        let from_ms = Some(at_ms);
+        sinks
+            .apply(SinkChange::Suspend { revision, from_ms })
+            .unwrap();
+        assert_eq!(sinks.sinks[0].gap.unwrap().to_ms, None);
+        let now_ms = at_ms + 50;
+        sinks
+            .apply(SinkChange::Collect { revision, now_ms })
+            .unwrap();
+    }
+    let db = &sinks.sinks[0];
+    assert!(!db.is_suspended && db.pause.is_some());
+    assert_eq!(
+        db.gap,
+        Some(SinkGap {
+            from_ms: 100,
+            to_ms: Some(350)
+        })
+    );
+    sinks.apply(SinkChange::Resume(1)).unwrap();
+    assert_eq!(sinks.sinks[0].gap, None);
+}
+
+#[test]
+fn only_the_partition_of_the_dead_letters_has_a_companion() {
+    let mut state = ControlState::default();
+    apply(&mut state, SinkChange::Add(sink("db")));
+    let rules = |state: &ControlState, format| {
+        let of = |partition| {
+            state
+                .sinks()
+                .rules(PartitionId(partition), 4, format)
+                .rules
+                .len()
+        };
+        (0..4).map(of).sum::<usize>()
+    };
+    assert_eq!(rules(&state, Version::FLOOR), 4);
+    assert_eq!(rules(&state, Version::NEWEST), 5);
+    for (budget, count) in [(Some(0), 4), (None, 5)] {
+        let change = SinkChange::Update {
+            id: 1,
+            destination: None,
+            bytes_max: None,
+            stores_qos0: None,
+            dead_letter_bytes: Some([budget]),
+        };
+        apply(&mut state, change);
+        assert_eq!(rules(&state, Version::NEWEST), count);
+    }
 }

@@ -68,6 +68,11 @@ impl Connection {
         matches!(&self.state, State::Established(it) if it.terms.wants_caught_up)
     }
 
+    /// Whether the client gets the number of the attempt with each message of a share group.
+    pub fn wants_attempt(&self) -> bool {
+        matches!(&self.state, State::Established(it) if it.terms.wants_attempt)
+    }
+
     /// Whether the connection has resumed a stored session.
     pub fn is_resumed(&self) -> bool {
         matches!(&self.state, State::Established(it) if it.is_resumed)

@@ -310,6 +310,22 @@ impl Established {
         }
     }
 
+    /// Lets the node make a dead letter of a share group's message.
+    #[cold]
+    fn note_refusal(&self, ack: &Ack, outputs: &mut VecDeque<Output>) {
+        if let Some(entry) = self.session.inflight.get(ack.packet_id)
+            && let Some(published) = entry.published()
+            && entry.token.join_id != 0
+        {
+            outputs.push_back(Output::Refusal {
+                token: entry.token,
+                reason: ack.reason,
+                message: Arc::clone(&published.message),
+                expires_at: published.expires_at,
+            });
+        }
+    }
+
     /// The step and QoS of the delivery that the client may acknowledge with this id. An unbound delivery was never sent, so it does not count.
     fn sent(&self, packet_id: PacketId) -> Option<(Step, QoS)> {
         let entry = self.session.inflight.get(packet_id)?;
@@ -321,6 +337,7 @@ impl Established {
         // A PUBCOMP with "not found" is no refusal: the client had already completed the exchange.
         let refused = ack.reason.is_error() && ack.reason != ReasonCode::PacketIdentifierNotFound;
         let outcome = if refused {
+            self.note_refusal(ack, outputs);
             Outcome::Refused(ack.reason)
         } else {
             Outcome::Acknowledged

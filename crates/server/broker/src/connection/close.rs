@@ -76,6 +76,7 @@ impl Driver {
         let last = last.or_else(|| unused.map(|unused| *unused));
         // This comes before the cleanup below, which may also leave the share groups but does not know which messages were sent.
         let sent = self.handle.mailbox.with_queue(|queue| queue.sent_shared());
+        self.report_unacknowledged(cause);
         let suspensions = self.suspension_changes(cause);
         for filter in suspensions.left() {
             self.node.shares.leave(&self.handle, filter);

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use magpie_codec::QoS;
 use magpie_failpoint::fail_point;
-use magpie_inbox::{AssignmentId, COPIES_MAX, Origin, QueueLock, record_identifier};
+use magpie_inbox::{COPIES_MAX, Origin, record_identifier};
 use magpie_session::Delivery;
 use magpie_state::Position;
 
@@ -87,6 +87,9 @@ impl Driver {
                 if self.declines(id, &delivery) {
                     continue;
                 }
+                if self.session.wants_attempt() {
+                    self.number_attempt(id, &mut delivery);
+                }
             }
             self.ack_window.handle_delivery(&delivery, now);
             self.session.handle_delivery(delivery, now);
@@ -147,20 +150,5 @@ impl Driver {
         }
         self.session.handle_copies(copies, now);
         self.drain(now);
-    }
-
-    /// Returns a share group's message to the group if it is too large for this client, and reports whether it did.
-    fn declines(&self, id: AssignmentId, delivery: &Delivery) -> bool {
-        let Some(max) = self.session.packet_bytes_max() else {
-            return false;
-        };
-        let declines = delivery.exceeds(max);
-        if declines {
-            self.handle
-                .mailbox
-                .with_queue(|queue| queue.settle_shared(&[id]));
-            self.node.shares.too_large(&self.handle, id, max);
-        }
-        declines
     }
 }

@@ -117,6 +117,14 @@ impl Driver {
                     waiters.changes.finish(number, outcome);
                 }
             }
+            Output::Refusal {
+                token,
+                reason,
+                message,
+                expires_at,
+            } => {
+                self.refuse_shared(token, reason, &message, expires_at);
+            }
             Output::Delivered { token, outcome } => self.delivered(token, outcome, now),
             Output::Note(note) => self.count_note(note),
             Output::Close {
@@ -227,7 +235,10 @@ impl Driver {
             // It never crossed the link.
             Outcome::Expired | Outcome::TooLarge => _ = self.ack_window.forget_one(),
         }
-        self.step_after_receipt(token, Step::Done(token));
+        // `refuse_shared` has completed a refused message of a share group.
+        if !matches!(outcome, Outcome::Refused(_)) || token.join_id == 0 {
+            self.step_after_receipt(token, Step::Done(token));
+        }
         match outcome {
             Outcome::Acknowledged => {}
             Outcome::Refused(reason) => debug!(?reason, "the client refused a message"),

@@ -3,6 +3,7 @@
 //! `delivery::share_groups::stalled` detects the stall and informs the groups.
 
 use magpie_codec::QoS;
+use magpie_inbox::QueueLock as _;
 
 use super::Driver;
 
@@ -22,6 +23,8 @@ impl Driver {
     }
 
     fn client_has_capacity(&self) -> bool {
-        self.session.can_accept(QoS::AtLeastOnce) && self.out.can_deliver(&self.node)
+        self.session.can_accept(QoS::AtLeastOnce)
+            && self.out.can_deliver(&self.node)
+            && !self.handle.mailbox.with_queue(|it| it.holds_back_shared())
     }
 }

@@ -5,6 +5,7 @@
 //!
 //! Each partition has one task that delivers and one that commits its [`report`]. One more task watches for [`stalled`] members.
 
+mod failures;
 mod report;
 mod stalled;
 
@@ -13,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_cluster::{AssignedMessage, Cluster, Error};
-use magpie_codec::{SubscriptionOptions, TopicFilter};
+use magpie_codec::{QoS, SubscriptionOptions, TopicFilter};
 use magpie_inbox::{AssignmentId, Now, Offered, Origin, QueueLock};
 use magpie_state::{ClientId, Epoch, JoinId, PartitionId, Position, Record};
 use parking_lot::Mutex;
@@ -239,17 +240,6 @@ impl ShareGroups {
         self.of(id.0).complete(id, Some(handle));
     }
 
-    /// Returns a message to its group because it exceeds the connection's Maximum Packet Size.
-    pub(crate) fn too_large(&self, handle: &Handle, id: AssignmentId, packet_bytes_max: u32) {
-        let (partition, join_id, position) = id;
-        self.of(partition).push(Record::ShareTooLarge {
-            member: handle.number,
-            join_id,
-            position,
-            packet_bytes_max,
-        });
-    }
-
     fn of(&self, partition: PartitionId) -> &Report {
         &self.reports[usize::from(partition.0)]
     }
@@ -314,7 +304,7 @@ impl ShareGroups {
             let mut result = Offered::Ignored;
             for AssignedMessage { assigned, message } in batch {
                 let id = (partition, assigned.join_id, assigned.position);
-                if queue.is_settled_shared(id) {
+                if assigned.qos == QoS::ExactlyOnce && queue.is_settled_shared(id) {
                     settled.push(id);
                 }
                 let delivery = message.as_ref().and_then(|item| {
@@ -350,8 +340,14 @@ impl ShareGroups {
                     let Ok(committed) = self.cluster.shares.commit(partition, &part).await else {
                         return;
                     };
-                    let discarded = committed.exceptions.len();
-                    metrics.dropped.count(DropCause::TooLarge, discarded as u64);
+                    for (ordinal, _) in &committed.exceptions {
+                        match part.get(*ordinal as usize) {
+                            Some(Record::ShareFailed(_)) => {
+                                magpie_metrics::DEAD_LETTERS_MISSED_TOTAL.increment(1)
+                            }
+                            _ => metrics.dropped.count(DropCause::TooLarge, 1),
+                        }
+                    }
                     if self.note_pauses(partition, &part, committed.first) {
                         break;
                     }
@@ -485,6 +481,7 @@ mod tests {
                 position: Position(position),
                 qos: QoS::AtLeastOnce,
                 index,
+                failures: 0,
             },
             message: None,
         };

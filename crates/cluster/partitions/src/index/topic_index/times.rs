@@ -62,6 +62,14 @@ impl Times {
         }
     }
 
+    /// The message at this position was published by the returned time.
+    pub(super) fn published_ms(&self, position: Position) -> u64 {
+        let at = self.samples.partition_point(|(of, _)| *of < position);
+        self.samples
+            .get(at)
+            .map_or_else(|| self.newest_ms(), |it| it.1)
+    }
+
     /// The latest time that is known.
     fn newest_ms(&self) -> u64 {
         self.samples.back().map_or(0, |(_, published)| *published)

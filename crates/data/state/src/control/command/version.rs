@@ -29,6 +29,11 @@ impl Requirement {
         version: Version::CHAT_RULES,
         feature: "a history rule with the option chats",
     };
+    /// A sink's destination is opaque to this crate, so its proposer checks this.
+    pub const BATCH_WAITS: Self = Self {
+        version: Version::BATCH_WAITS,
+        feature: "a sink with batch_wait_ms",
+    };
 }
 
 impl ControlCommand {
@@ -44,6 +49,7 @@ impl ControlCommand {
             Self::History(HistoryChange::Set {
                 has_chats: true, ..
             }) => Requirement::CHAT_RULES.feature,
+            Self::Sinks(_) => "a sink with a budget for dead letters",
             Self::BeginBackup { .. } => "recording the id of a backup",
             Self::Access(Change::ReplaceRule { .. }) => "a guarded replacement of a rule",
             _ => "this change",
@@ -103,13 +109,17 @@ formats! { struct Restrictions { only_stored, expiry_intervals_s } }
 
 formats! {
     enum SinkChange {
-        Add(sink) since FIRST with (sink.start),
-        Update { id, destination, bytes_max, stores_qos0 } since FIRST,
+        Add(sink) since FIRST
+            with (sink.start, Version::DEAD_LETTERS.when(sink.dead_letter_bytes.is_some())),
+        Update { id, destination, bytes_max, stores_qos0, dead_letter_bytes } since FIRST
+            with (Version::DEAD_LETTERS.when(dead_letter_bytes.is_some())),
         Pause(id) since FIRST,
         Resume(id) since FIRST,
         Remove(id) since FIRST,
         Fail { revision, reason } since FIRST,
-        Suspend { revision } since FIRST,
+        Suspend { revision, from_ms } since FIRST with (Version::DEAD_LETTERS.when(from_ms.is_some())),
+        Collect { revision, now_ms } since DEAD_LETTERS,
+        SetLettersFull { id, is_full } since DEAD_LETTERS,
     }
 }
 formats! { enum SinkStart { Now since FIRST, History { from_ms } since FIRST } }

@@ -293,6 +293,7 @@ impl PartitionState {
             | Record::PauseShare { .. }
             | Record::ResumeShare { .. }
             | Record::ShareDone { .. }
+            | Record::ShareFailed(_)
             | Record::ShareTooLarge { .. } => {
                 share_groups::apply(self, position, stream, record, headroom, outcome);
             }

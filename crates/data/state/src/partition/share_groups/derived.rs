@@ -14,6 +14,7 @@ use crate::{ClientId, JoinId, NodeIncarnation, Position, ShareGroupId, ShareSess
 // The bytes that each part takes besides its names. All replicas must use the same values.
 const GROUP_BYTES: u64 = 2048;
 const MEMBER_BYTES: u64 = 320;
+const FAILURES_BYTES: u64 = 32;
 /// The memory of a message that is assigned to a connected member.
 pub const ASSIGNMENT_BYTES: u64 = 160;
 
@@ -32,6 +33,8 @@ pub struct Assigned {
     pub qos: QoS,
     /// The index of the log entry that assigned it.
     pub index: u64,
+    /// The number of connections that have ended while they had it.
+    pub failures: u8,
 }
 
 #[derive(Debug, Default)]
@@ -46,6 +49,8 @@ pub(super) struct Derived {
     pub(super) offline: BTreeSet<JoinId>,
     /// The groups that have returned messages, or topics that are behind.
     pub(super) with_returned: BTreeSet<ShareGroupId>,
+    /// The groups that have counted the failures of a message.
+    pub(super) with_failures: BTreeSet<ShareGroupId>,
     /// The groups that have open messages.
     pub(super) with_open: BTreeSet<ShareGroupId>,
     /// The [batches](super::batches) of connected members, by node and then by log index.
@@ -67,6 +72,8 @@ pub(super) struct Derived {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Counted {
     open: u64,
+    /// The messages with a count of failures.
+    failed: u64,
     /// The open messages whose rows no checkpoint has yet.
     unstored: usize,
     topics: Extras,
@@ -94,7 +101,8 @@ impl Derived {
         let filters = self.by_topic.extras;
         // The dispatcher has an index of the filters too.
         let extras = filters + filters + self.counted.topics + rows;
-        self.row_bytes + assigned * ASSIGNMENT_BYTES + weights.of(extras)
+        let failures = self.counted.failed * FAILURES_BYTES;
+        self.row_bytes + assigned * ASSIGNMENT_BYTES + failures + weights.of(extras)
     }
 
     pub(super) const fn open_count(&self) -> u64 {
@@ -119,22 +127,30 @@ impl Derived {
         }
         let new = Counted {
             open: group.open.len() as u64,
+            failed: group.failures.counts.len() as u64,
             unstored: group.open.unstored(),
             topics: order.map(TopicOrder::extras).unwrap_or_default(),
         };
-        match (group.counted.open, new.open) {
-            (0, 1..) => drop(self.with_open.insert(group.id)),
-            (1.., 0) => drop(self.with_open.remove(&group.id)),
-            _ => {}
+        for (groups, counts) in [
+            (&mut self.with_open, (group.counted.open, new.open)),
+            (&mut self.with_failures, (group.counted.failed, new.failed)),
+        ] {
+            match counts {
+                (0, 1..) => drop(groups.insert(group.id)),
+                (1.., 0) => drop(groups.remove(&group.id)),
+                _ => {}
+            }
         }
         self.uncount(std::mem::replace(&mut group.counted, new));
         self.counted.open += new.open;
+        self.counted.failed += new.failed;
         self.counted.unstored += new.unstored;
         self.counted.topics += new.topics;
     }
 
     fn uncount(&mut self, old: Counted) {
         self.counted.open -= old.open;
+        self.counted.failed -= old.failed;
         self.counted.unstored -= old.unstored;
         self.counted.topics -= old.topics;
     }
@@ -171,6 +187,7 @@ impl Derived {
         self.by_filter.remove(&group.filter);
         self.with_returned.remove(&group.id);
         self.with_open.remove(&group.id);
+        self.with_failures.remove(&group.id);
         self.uncount(group.counted);
         self.numbers.remove(&group.number);
         self.by_topic.remove(&group.filter.unshared(), group.number);
@@ -297,6 +314,7 @@ impl Derived {
                     position,
                     qos: group.open.get(position)?.qos,
                     index,
+                    failures: group.failures_of(position),
                 })
             }));
         }

@@ -6,6 +6,7 @@ use magpie_codec::{QoS, TopicFilter};
 
 use super::batches::Batches;
 use super::derived::{Counted, Derived};
+use super::failures::Failures;
 use super::open::{Open, OpenMessages};
 use super::order::TopicOrder;
 use super::{ShareMemberId, row};
@@ -28,6 +29,7 @@ pub struct ShareGroup {
     pub(super) returned: BTreeSet<Position>,
     /// Set if the group keeps the messages of each topic in order.
     pub(super) order: Option<Box<TopicOrder>>,
+    pub(super) failures: Failures,
     /// The group's number in the index of filters. It is local to this replica.
     pub(super) number: u32,
     /// Its part of the totals in [`Derived`].
@@ -71,6 +73,7 @@ impl ShareGroup {
             open: OpenMessages::new(id),
             returned: BTreeSet::new(),
             order: None,
+            failures: Failures::default(),
             number: 0,
             counted: Counted::default(),
         }
@@ -94,6 +97,16 @@ impl ShareGroup {
     /// The members, in the order in which they joined.
     pub fn members(&self) -> impl ExactSizeIterator<Item = &ShareMember> {
         self.members.values()
+    }
+
+    /// Whether any member has a persistent session.
+    pub fn has_persistent_member(&self) -> bool {
+        self.members().any(|it| it.session.is_some())
+    }
+
+    /// The number of [returned](Self::returned) messages.
+    pub fn returned_count(&self) -> usize {
+        self.returned.len()
     }
 
     /// The messages that members have returned for reassignment, ascending, each with the QoS of its PUBLISH.
@@ -158,14 +171,15 @@ impl ShareGroup {
         derived.recount(self);
     }
 
-    /// Removes the messages that a member has finished.
-    pub(super) fn done(
+    /// Removes the messages that a member has finished. Returns whether any of them was open.
+    pub(super) fn remove_finished(
         &mut self,
         member: JoinId,
         positions: &[Position],
         derived: &mut Derived,
         changed: &mut Changed,
-    ) {
+    ) -> bool {
+        let open_before = self.open.len();
         let known = self.members.get_mut(&member).expect("the caller found it");
         // A former owner may still finish a returned message. If it was reassigned meanwhile, the
         // new owner receives it again.
@@ -182,8 +196,12 @@ impl ShareGroup {
             if let Some(order) = &mut self.order {
                 order.release(position);
             }
+            if self.failures.counts.remove(&position).is_some() {
+                changed.insert(row::failures_key(self.id, position));
+            }
         }
         derived.recount(self);
+        self.open.len() < open_before
     }
 
     /// Takes all messages from a member; see [`take_listed`](Self::take_listed).
@@ -221,7 +239,10 @@ impl ShareGroup {
                         self.open.insert(position, open, changed);
                         self.returned.insert(position);
                     }
-                    Fate::Ends => self.open.remove(position, changed),
+                    Fate::Ends => {
+                        self.open.remove(position, changed);
+                        self.forget_failures(position, changed);
+                    }
                 }
             }
             let known = self.members.get_mut(&member).expect("the caller found it");

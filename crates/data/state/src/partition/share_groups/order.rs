@@ -3,6 +3,9 @@
 //! All open messages of a topic belong to one member, its *holder*, and precede the topic's unassigned messages. A topic is *behind* if it
 //! lags the group, because its holder had no capacity, or departed with open messages. Those messages are then no longer open: the topic is
 //! rewound to before the first of them, where its next holder begins. So no more topics are behind than messages were open.
+//!
+//! A dead letter *blocks* its topic: it stays in the topic's order, with a holder that never has
+//! capacity, until an operator retries or drops it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -19,6 +22,9 @@ use crate::{JoinId, Position};
 /// The first nodes of the indexes of an ordered group take as much memory as this many topics.
 const INDEX_TOPICS: u64 = 3;
 
+/// The holder of a blocked topic. No member has this id.
+pub(super) const BLOCKED: JoinId = JoinId(Position(u64::MAX));
+
 /// The holder and the progress of each topic.
 #[derive(Debug, Default)]
 pub(super) struct TopicOrder {
@@ -26,7 +32,7 @@ pub(super) struct TopicOrder {
     pub(super) round: u64,
     /// For each lagging topic, the position after which its messages are unassigned, even those up to the group's `next`.
     pub(super) behind: BTreeMap<TopicName, Position>,
-    /// The topic of each open message.
+    /// The topic of each open message, and of each dead letter that blocks one.
     pub(super) open: BTreeMap<Position, TopicName>,
     /// Derived from `open`.
     holders: HashMap<TopicName, Holder, foldhash::fast::FixedState>,
@@ -195,6 +201,65 @@ impl ShareGroup {
         order.go_back(&topic, position);
         self.open.remove(position, changed);
         changed.insert(row::behind_key(self.id, &topic));
+        true
+    }
+
+    /// The topic of a message that was assigned in order.
+    pub(super) fn topic_of(&self, position: Position) -> Option<&TopicName> {
+        self.order.as_ref()?.open.get(&position)
+    }
+
+    /// A member's messages with the topic of this one, if that was assigned in order.
+    pub(super) fn open_of_same_topic(&self, member: JoinId, position: Position) -> Vec<Position> {
+        let Some(topic) = self.topic_of(position) else {
+            return Vec::new();
+        };
+        let open = self.members[&member].has.positions();
+        open.filter(|it| self.topic_of(*it) == Some(topic))
+            .collect()
+    }
+
+    /// The dead letters that block their topics.
+    pub(super) fn blocking(&self) -> impl Iterator<Item = Position> {
+        let held = self.order.iter().flat_map(|it| it.open.keys().copied());
+        held.filter(|it| self.open.get(*it).is_none())
+    }
+
+    /// Keeps the messages of a topic that follow a dead letter from being assigned.
+    pub(super) fn block(&mut self, letter: Position, topic: TopicName, changed: &mut Changed) {
+        let order = self.order.get_or_insert_default();
+        debug_assert!(
+            order.holder(&topic).is_none(),
+            "a blocked topic has no open message"
+        );
+        changed.insert(row::behind_key(self.id, &topic));
+        changed.insert(row::blocked_key(self.id, letter));
+        order.set_behind(&topic, Some(letter));
+        order.hold(letter, topic, BLOCKED);
+        self.next_round(changed);
+    }
+
+    /// Lets a topic continue, with the dead letter if it `is_retried`. Returns false, without a
+    /// change, if the letter blocks no topic.
+    pub(super) fn unblock(
+        &mut self,
+        letter: Position,
+        is_retried: bool,
+        changed: &mut Changed,
+    ) -> bool {
+        let is_open = self.open.get(letter).is_some();
+        let Some(order) = self.order.as_mut().filter(|_| !is_open) else {
+            return false;
+        };
+        let Some(topic) = order.release(letter) else {
+            return false;
+        };
+        if is_retried {
+            order.go_back(&topic, letter);
+            changed.insert(row::behind_key(self.id, &topic));
+        }
+        changed.insert(row::blocked_key(self.id, letter));
+        self.next_round(changed);
         true
     }
 

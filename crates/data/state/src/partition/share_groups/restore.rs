@@ -25,7 +25,8 @@ impl ShareGroups {
 
     /// The keys of the rows that a new partition inherits: the groups that match its topics, with their members and its messages.
     pub(in crate::partition) fn keys_for(&self, child: PartitionId, split: &Split) -> Vec<Vec<u8>> {
-        let mut keys = Vec::new();
+        let is_inherited = |position: &Position| split.holder(child, *position) == Some(child);
+        let mut keys = self.letters.keys(|it| is_inherited(&it));
         for group in self
             .groups
             .values()
@@ -37,6 +38,7 @@ impl ShareGroups {
                 members,
                 open,
                 // These are in the rows, or derived from them.
+                failures: _,
                 order: _,
                 filter: _,
                 next: _,
@@ -46,9 +48,8 @@ impl ShareGroups {
             } = group;
             keys.push(row::group_key(*id));
             keys.extend(members.keys().map(|member| row::member_key(*id, *member)));
-            let open = open
-                .positions()
-                .filter(|it| split.holder(child, *it) == Some(child));
+            keys.extend(row::keys_of_failures(group, is_inherited));
+            let open = open.positions().filter(is_inherited);
             keys.extend(open.map(|position| row::open_key(*id, position)));
             let behind = group
                 .all_behind()

@@ -2,6 +2,7 @@
 //!
 //! Since data format 3, an ordered group's row ends with its round, and the row of each of its open messages with the topic.
 //! Since data format 4, a member's row may end with its Maximum Packet Size (0 if unknown), and then with a flag that it is paused.
+//! Since data format 10, there are rows for failures, and for the dead letters that block topics.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +13,7 @@ use super::ShareMemberId;
 use super::derived::Derived;
 use super::group::{ShareGroup, ShareMember};
 use super::open::Open;
+use super::order::BLOCKED;
 use crate::partition::table;
 use crate::wire::{
     Wire, layout, put_text, read, read_bool, read_filter, read_if, read_position, read_topic,
@@ -23,6 +25,12 @@ const GROUP: u8 = 0;
 const MEMBER: u8 = 1;
 const OPEN: u8 = 2;
 const BEHIND: u8 = 3;
+const FAILURES: u8 = 4;
+const LETTERS_IN_A_ROW: u8 = 5;
+const BLOCKING: u8 = 6;
+// `letters/row.rs` encodes these two.
+pub(super) const LETTERS: u8 = 7;
+pub(super) const LETTER: u8 = 8;
 
 layout! { struct ShareMemberId { stream, member } }
 
@@ -46,7 +54,33 @@ pub(super) fn behind_key(group: ShareGroupId, topic: &TopicName) -> Vec<u8> {
     key
 }
 
-fn key(kind: u8, group: ShareGroupId, of: Option<Position>) -> Vec<u8> {
+pub(super) fn failures_key(group: ShareGroupId, position: Position) -> Vec<u8> {
+    key(FAILURES, group, Some(position))
+}
+
+pub(super) fn letters_in_a_row_key(group: ShareGroupId) -> Vec<u8> {
+    key(LETTERS_IN_A_ROW, group, None)
+}
+
+pub(super) fn blocked_key(group: ShareGroupId, letter: Position) -> Vec<u8> {
+    key(BLOCKING, group, Some(letter))
+}
+
+/// The keys of the rows that a group's failures have added, without those of unwanted messages.
+pub(super) fn keys_of_failures(
+    group: &ShareGroup,
+    is_wanted: impl Fn(&Position) -> bool + Copy,
+) -> impl Iterator<Item = Vec<u8>> {
+    let counted = group.failures.counts.keys().copied().filter(is_wanted);
+    let blocking = group.blocking().filter(is_wanted);
+    let has_letters = group.failures.letters_in_a_row > 0;
+    counted
+        .map(|it| failures_key(group.id, it))
+        .chain(blocking.map(|it| blocked_key(group.id, it)))
+        .chain(has_letters.then(|| letters_in_a_row_key(group.id)))
+}
+
+pub(super) fn key(kind: u8, group: ShareGroupId, of: Option<Position>) -> Vec<u8> {
     let mut key = Vec::with_capacity(18);
     key.put_slice(&[table::SHARE_GROUP, kind]);
     key.put_u64_le(group.0.0);
@@ -73,6 +107,7 @@ pub(super) fn keys(groups: &Groups) -> impl Iterator<Item = Vec<u8>> + '_ {
             .chain(members)
             .chain(open)
             .chain(behind)
+            .chain(keys_of_failures(group, |_| true))
     })
 }
 
@@ -102,6 +137,15 @@ pub(super) fn value(groups: &Groups, key: &[u8]) -> Option<Vec<u8>> {
             if member.is_paused {
                 out.put_u8(1);
             }
+        }
+        FAILURES => out.put_u8(*group.failures.counts.get(&read_position(&mut key).ok()?)?),
+        LETTERS_IN_A_ROW => out.put_u8(Some(group.failures.letters_in_a_row).filter(|it| *it > 0)?),
+        BLOCKING => {
+            let letter = read_position(&mut key).ok()?;
+            let topic = group
+                .topic_of(letter)
+                .filter(|_| group.open.get(letter).is_none())?;
+            put_text(&mut out, topic.as_str());
         }
         BEHIND => {
             let order = group.order.as_ref()?;
@@ -200,13 +244,26 @@ pub(super) fn load(
             let order = group.order.get_or_insert_default();
             order.set_behind(&topic, Some(after));
         }
+        FAILURES => {
+            let count = read_u8(&mut value, "failures")?;
+            group
+                .failures
+                .counts
+                .insert(read_position(&mut key)?, count);
+        }
+        LETTERS_IN_A_ROW => group.failures.letters_in_a_row = read_u8(&mut value, "failures")?,
+        BLOCKING => {
+            let topic = read_topic(&mut value, "blocked topic")?.compact();
+            let order = group.order.get_or_insert_default();
+            order.hold(read_position(&mut key)?, topic, BLOCKED);
+        }
         _ => return Err(DecodeError::new("row of a share group", "unknown")),
     }
     derived.recount(group);
     Ok(())
 }
 
-fn read_key(key: &mut Bytes) -> Result<(u8, ShareGroupId), DecodeError> {
+pub(super) fn read_key(key: &mut Bytes) -> Result<(u8, ShareGroupId), DecodeError> {
     let kind = read_u8(key, "row of a share group")?;
     Ok((kind, ShareGroupId(read_position(key)?)))
 }
@@ -216,6 +273,6 @@ fn read_name(rest: Bytes) -> Result<TopicName, DecodeError> {
 }
 
 /// A placeholder until the group's own row is loaded.
-fn placeholder_filter() -> TopicFilter {
+pub(super) fn placeholder_filter() -> TopicFilter {
     TopicFilter::from_static("$share/-/-")
 }

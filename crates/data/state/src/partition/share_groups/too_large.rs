@@ -21,7 +21,8 @@ pub(in crate::partition) struct TooLarge {
 }
 
 impl ShareGroups {
-    /// Assigns a declined message to another member, by the entry at `index`. Returns true if it is discarded instead [MQTT-3.1.2-25].
+    /// Assigns a declined message to another member, by the entry at `index`. Returns true if
+    /// none can take it, so that the caller must take it from the group [MQTT-3.1.2-25].
     pub(in crate::partition) fn reassign(
         &mut self,
         index: u64,
@@ -58,7 +59,6 @@ impl ShareGroups {
         let next = next.map(|it| it.id);
         let next = next.and_then(|next| group.members.get_mut(&next));
         let Some(next) = next else {
-            group.done(join_id, &[position], &mut self.derived, changed);
             return true;
         };
         let reassigned = Open {

@@ -1,6 +1,7 @@
 //! Share groups: the assignment of messages, and their reassignment when members leave.
 
 mod checkpoints;
+mod failures;
 mod in_order;
 mod model;
 mod pause;

@@ -19,9 +19,13 @@ fn the_bytes_of_sinks_do_not_change() {
             destination: None,
             bytes_max: Some(1 << 20),
             stores_qos0: None,
+            dead_letter_bytes: None,
         },
         SinkChange::Fail { revision, reason },
-        SinkChange::Suspend { revision },
+        SinkChange::Suspend {
+            revision,
+            from_ms: None,
+        },
         SinkChange::Pause(7),
         SinkChange::Resume(7),
         SinkChange::Remove(7),
@@ -49,7 +53,10 @@ fn the_bytes_of_sinks_do_not_change() {
         dead_letter: Some(letter.message),
     });
     let mut partition = PartitionState::default();
-    for command in [SinkCommand::Rules(control.sinks().rules()), step] {
+    for command in [
+        SinkCommand::Rules(control.sinks().rules(PartitionId(0), 1, Version::FLOOR)),
+        step,
+    ] {
         let command = PartitionCommand::Sinks(Box::new(command));
         let bytes = command.encode();
         partition.apply(1, &bytes);
@@ -78,6 +85,7 @@ fn the_option_qos0_needs_data_format_8_wherever_it_is_named() {
         destination: None,
         bytes_max: None,
         stores_qos0: Some(true),
+        dead_letter_bytes: None,
     };
     let rule =
         r#"{"Set":{"filter":"a","retention_s":1,"bytes_max":2,"stores_qos0":true,"now_ms":3}}"#;
@@ -92,7 +100,11 @@ fn the_option_qos0_needs_data_format_8_wherever_it_is_named() {
     let history = crate::partition::HistoryCommand::Rules(control.history().clone());
     for command in [
         PartitionCommand::History(history),
-        PartitionCommand::Sinks(Box::new(SinkCommand::Rules(control.sinks().rules()))),
+        PartitionCommand::Sinks(Box::new(SinkCommand::Rules(control.sinks().rules(
+            PartitionId(0),
+            1,
+            Version::FLOOR,
+        )))),
     ] {
         assert_eq!(command.version(), Version(8));
         assert_eq!(PartitionCommand::decode(&command.encode()), Ok(command));

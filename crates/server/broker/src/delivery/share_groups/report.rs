@@ -82,7 +82,17 @@ impl Report {
 
     /// Queues a record, and returns its number.
     pub(super) fn push(&self, record: Record) -> u64 {
+        self.push_bound(record, None)
+    }
+
+    /// As [`push`](Self::push), for a record that may end a message with a QoS 2 packet id.
+    pub(super) fn push_bound(
+        &self,
+        record: Record,
+        bound: Option<(Arc<Handle>, AssignmentId)>,
+    ) -> u64 {
         let mut unsent = self.unsent.lock();
+        unsent.bound.extend(bound);
         unsent.records.push(record);
         unsent.queued += 1;
         let number = unsent.queued;
@@ -179,6 +189,7 @@ fn in_parts(done: Completions, records: Vec<Record>) -> Vec<Vec<Record>> {
             }
             Record::DetachShare { sent, .. } => sent.as_ref().map_or(0, Vec::len),
             Record::PauseShare { sent, .. } => sent.len(),
+            Record::ShareFailed(failure) => 2 * failure.messages.len(),
             _ => 0,
         };
         let weight = places + RECORD_PLACES;

@@ -1,4 +1,5 @@
-//! Detects stalled members of share groups, pauses them, and lists them for the alarm.
+//! Detects stalled members of share groups, pauses them, and lists them for the alarm. With
+//! `cluster.share_ack_timeout`, it also disconnects them.
 //!
 //! A dispatcher's window is per partition and group, but a client's inflight window is per connection. So only the client's node can see that
 //! it takes nothing. It then commits a pause in the member's partitions, which return its unsent messages to their groups.
@@ -19,6 +20,7 @@ use std::time::{Duration, Instant};
 
 use magpie_failpoint::{Exempt, exempt};
 use magpie_inbox::{Inbox, QueueLock, ShareProgress};
+use magpie_session::Eviction;
 use magpie_state::{ClientId, PartitionId, Position, Record};
 use tokio_util::sync::CancellationToken;
 
@@ -146,7 +148,9 @@ fn sample(shares: &ShareGroups, detectors: &mut Detectors) -> Vec<ClientId> {
         detectors.retain(|number, _| members.contains_key(number));
         members.values().map(|it| Arc::clone(&it.handle)).collect()
     };
-    let (now, mut stalled) = (Instant::now(), Vec::new());
+    let now = Instant::now();
+    let mut stalled = Vec::new();
+    let ack_timeout = shares.cluster.shares.ack_timeout();
     for handle in handles {
         let detector = detectors
             .entry(handle.number)
@@ -154,6 +158,15 @@ fn sample(shares: &ShareGroups, detectors: &mut Detectors) -> Vec<ClientId> {
         if detector.handle_sample(Sample::of(&handle), now) {
             // A closed connection has already returned its messages.
             handle.notify(MailboxEvent::Stalled);
+        }
+        if ack_timeout.is_some_and(|it| now - detector.owes_since >= it) {
+            detector.owes_since = now;
+            let client = handle.client().map(tracing::field::display);
+            tracing::warn!(
+                client,
+                "disconnecting a member that has exceeded cluster.share_ack_timeout"
+            );
+            handle.mailbox.evict(Eviction::Kicked);
         }
         if detector.raises_alarm(now) {
             stalled.extend(handle.client().cloned());
@@ -198,6 +211,8 @@ struct Detector {
     blocked_since: Instant,
     /// The last time that the member acknowledged a message, or owed no acknowledgement and was not paused.
     silent_since: Instant,
+    /// The last time that the member acknowledged a message, or owed no acknowledgement.
+    owes_since: Instant,
     pause_after: Duration,
     paused_at: Instant,
 }
@@ -208,6 +223,7 @@ impl Detector {
             last: Sample::default(),
             blocked_since: now,
             silent_since: now,
+            owes_since: now,
             pause_after: PAUSE_AFTER_MIN,
             paused_at: now,
         }
@@ -216,9 +232,11 @@ impl Detector {
     /// Returns whether the member should be paused.
     fn handle_sample(&mut self, sample: Sample, now: Instant) -> bool {
         let last = std::mem::replace(&mut self.last, sample);
-        if sample.shared.acknowledged != last.shared.acknowledged
-            || !(sample.shared.has_unacknowledged || sample.is_paused)
-        {
+        let has_acknowledged = sample.shared.acknowledged != last.shared.acknowledged;
+        if has_acknowledged || !sample.shared.has_unacknowledged {
+            self.owes_since = now;
+        }
+        if has_acknowledged || !(sample.shared.has_unacknowledged || sample.is_paused) {
             self.silent_since = now;
         }
         if sample.sent != last.sent || !sample.is_waiting() {

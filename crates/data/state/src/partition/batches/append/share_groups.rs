@@ -81,8 +81,19 @@ pub(super) fn apply(
                 position,
                 packet_bytes_max,
             };
-            let is_discarded = state.share_groups.reassign(index, &too_large, changed);
-            outcome.refused.extend(is_discarded.then_some(ordinal));
+            if state.share_groups.reassign(index, &too_large, changed) {
+                state.share_groups.done(join_id, &[position], changed);
+                outcome.refused.push(ordinal);
+            }
+        }
+        Record::ShareFailed(failure) => {
+            let memory = state.limits.memory;
+            if state
+                .share_groups
+                .fail(index, stream, &failure, memory, changed)
+            {
+                outcome.refused.push(ordinal);
+            }
         }
         _ => unreachable!("`apply_record` passes only the records of this subject"),
     }

@@ -1,0 +1,244 @@
+//! A partition's leader measures the backlogs of its share groups, and counts the messages that an
+//! ended group leaves behind.
+//!
+//! This is apart from the dispatcher, which does not look at groups without a connected member.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use magpie_codec::{TopicFilter, TopicName};
+use magpie_partitions::index::PartitionIndex;
+use magpie_partitions::query::{no_replica, partition_id, replica, unavailable};
+use magpie_partitions::replica_task::Partition;
+use magpie_state::partition::{PartitionState, Unfinished};
+use magpie_state::{PartitionId, Position, ShareGroupId};
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::Shares;
+use super::tally::{self, Tally};
+use crate::proto;
+
+const LOG: &str = "magpie_cluster::share::backlog";
+
+/// A measurement answers all requests for at least this long, and for this many times its duration.
+/// That bounds the work for any number of groups and of requests.
+const VALID_FOR_MIN: Duration = Duration::from_millis(250);
+const VALID_FACTOR: u32 = 20;
+const VALID_FOR_MAX: Duration = Duration::from_secs(30);
+/// The most subscriptions in one reply, and the most bytes of their filters.
+const PAGE_GROUPS: usize = 1000;
+const PAGE_BYTES: usize = 256 << 10;
+/// The shortest time between two looks for groups that have ended.
+const LOOK_PAUSE: Duration = Duration::from_millis(50);
+
+/// The measurements of one term of a leader.
+#[derive(Default)]
+pub(super) struct Backlogs {
+    tallies: BTreeMap<ShareGroupId, GroupTally>,
+    /// The last measurement, by subscription.
+    reports: BTreeMap<String, proto::ShareGroupReport>,
+    valid_until: Option<Instant>,
+}
+
+#[derive(Default)]
+struct GroupTally {
+    unassigned: Tally,
+    /// The messages up to the group's `next` of each topic that is behind.
+    behind: BTreeMap<TopicName, Tally>,
+}
+
+impl Shares {
+    /// Offers a partition's measurements for one term, and counts the abandoned messages.
+    pub(super) async fn measure(&self, partition: PartitionId, group: &Partition) {
+        let backlogs = Arc::default();
+        self.backlogs
+            .lock()
+            .insert(partition, Arc::downgrade(&backlogs));
+        let ended_count = |state: &PartitionState| state.share_groups().ended_count();
+        let mut seen = group.with_state(ended_count);
+        let mut applied = group.watch_applied();
+        loop {
+            group
+                .until(|state| state.share_groups().ended_count() > 0)
+                .await;
+            applied.mark_unchanged();
+            let ended = group.with_state(|state| {
+                let before = std::mem::replace(&mut seen, ended_count(state));
+                Vec::from_iter(state.share_groups().ended_after(before).cloned())
+            });
+            for (unfinished, index) in ended {
+                self.count_abandoned(partition, &unfinished, index).await;
+            }
+            tokio::time::sleep(LOOK_PAUSE).await;
+            // It fails only if the replica has stopped, which ends the term.
+            let _ = applied.changed().await;
+        }
+    }
+
+    async fn count_abandoned(&self, partition: PartitionId, ended: &Unfinished, ended_at: u64) {
+        let mut messages = ended.open as u64;
+        if let Some(index) = self.partitions.groups.index(partition) {
+            let behind = ended.behind.iter();
+            let behind = behind.map(|(topic, after)| (topic.clone().into(), *after, ended.next));
+            let rest = (ended.filter.clone(), ended.next, Position::end_of(ended_at));
+            for (filter, after, upto) in Vec::from_iter(behind.chain([rest])) {
+                let counted = tally::count(&index, &filter, after, upto).await;
+                messages += counted.map_or(0, |it| it.count);
+            }
+        }
+        if messages > 0 {
+            magpie_metrics::SHARE_ABANDONED_TOTAL.increment(messages);
+            if self.abandoned_log.admits_about(partition) {
+                let subscription = ended.filter.as_str();
+                tracing::warn!(target: LOG, %partition, ?subscription, messages, "the last member has left a share group, which deletes its backlog");
+            }
+        }
+    }
+
+    /// Reports the groups of a partition that this node leads.
+    pub(crate) async fn serve_groups(
+        &self,
+        request: proto::ShareGroupsRequest,
+    ) -> Result<proto::ShareGroupsReply, Status> {
+        let partition = partition_id(request.partition)?;
+        let groups = &self.partitions.groups;
+        let group = replica(groups, partition)?;
+        // A former leader could report an earlier moment, with a smaller backlog.
+        group.catch_up().await.map_err(unavailable)?;
+        let index = groups.index(partition).ok_or_else(no_replica)?;
+        let backlogs = self
+            .backlogs
+            .lock()
+            .get(&partition)
+            .and_then(|it| it.upgrade());
+        let backlogs = backlogs.ok_or_else(|| Status::unavailable("this replica does not lead"))?;
+        let mut backlogs = backlogs.lock().await;
+        if backlogs.valid_until.is_none_or(|it| it <= Instant::now()) {
+            let attempts_max = self.partitions.config.settings.get().share_attempts_max;
+            let measuring = backlogs.measure(&group, &index, attempts_max);
+            measuring.await.map_err(unavailable)?;
+        }
+        Ok(backlogs.page(&request))
+    }
+}
+
+impl Backlogs {
+    async fn measure(
+        &mut self,
+        group: &Partition,
+        index: &PartitionIndex,
+        attempts_max: u8,
+    ) -> io::Result<()> {
+        let began = Instant::now();
+        let filters = group.with_state(|state| {
+            let groups = state.share_groups();
+            self.tallies.retain(|id, _| groups.get(*id).is_some());
+            Vec::from_iter(groups.subscriptions().cloned())
+        });
+        let mut reports = BTreeMap::new();
+        for filter in BTreeSet::from_iter(filters) {
+            let upto = Position::end_of(group.applied());
+            let (mut report, live) = group.with_state(|it| read(it, &filter, attempts_max));
+            if let Some((id, unfinished)) = live {
+                let tally = self.tallies.entry(id).or_default();
+                tally.update(index, &unfinished, upto).await?;
+                let tallies = || tally.behind.values().chain([&tally.unassigned]);
+                report.backlog = unfinished.open as u64 + tallies().map(Tally::count).sum::<u64>();
+                let firsts = tallies()
+                    .filter_map(Tally::first)
+                    .chain(unfinished.oldest_open);
+                report.oldest_published_ms = firsts.filter_map(|it| index.published_ms(it)).min();
+            }
+            reports.insert(report.subscription.clone(), report);
+            tokio::task::consume_budget().await;
+        }
+        self.reports = reports;
+        let valid_for = (began.elapsed() * VALID_FACTOR).clamp(VALID_FOR_MIN, VALID_FOR_MAX);
+        self.valid_until = Some(Instant::now() + valid_for);
+        Ok(())
+    }
+
+    fn page(&self, request: &proto::ShareGroupsRequest) -> proto::ShareGroupsReply {
+        let wanted = request.filter.as_str();
+        let is_wanted = |subscription: &str| {
+            [
+                Some(""),
+                Some(subscription),
+                subscription.splitn(3, '/').nth(2),
+            ]
+            .contains(&Some(wanted))
+        };
+        let after = (Bound::Excluded(request.after.as_str()), Bound::Unbounded);
+        let mut reply = proto::ShareGroupsReply::default();
+        let mut bytes = 0;
+        for (subscription, report) in self.reports.range::<str, _>(after) {
+            if !is_wanted(subscription) {
+                continue;
+            }
+            if reply.groups.len() == PAGE_GROUPS || bytes >= PAGE_BYTES {
+                reply.has_more = true;
+                break;
+            }
+            bytes += subscription.len();
+            reply.groups.push(report.clone());
+        }
+        reply
+    }
+}
+
+impl GroupTally {
+    async fn update(
+        &mut self,
+        index: &PartitionIndex,
+        unfinished: &Unfinished,
+        upto: Position,
+    ) -> io::Result<()> {
+        let Unfinished {
+            filter,
+            next,
+            behind,
+            ..
+        } = unfinished;
+        self.unassigned.update(index, filter, *next, upto).await?;
+        // The state lists the topics in order.
+        self.behind
+            .retain(|topic, _| behind.binary_search_by(|it| it.0.cmp(topic)).is_ok());
+        for (topic, after) in behind {
+            let tally = self.behind.entry(topic.clone()).or_default();
+            tally
+                .update(index, &topic.clone().into(), *after, *next)
+                .await?;
+        }
+        Ok(())
+    }
+}
+
+/// The figures that the state has, and the subscription's group if it has one.
+fn read(
+    state: &PartitionState,
+    filter: &TopicFilter,
+    attempts_max: u8,
+) -> (proto::ShareGroupReport, Option<(ShareGroupId, Unfinished)>) {
+    let letters = state.share_groups().dead_letters(filter);
+    let mut report = proto::ShareGroupReport {
+        subscription: filter.as_str().to_owned(),
+        dead_letters: letters.map_or(0, |it| it.count() as u64),
+        has_persistent_member: letters.is_some_and(|it| it.has_persistent_member()),
+        ..Default::default()
+    };
+    let Some(group) = state.share_groups().named(filter) else {
+        return (report, None);
+    };
+    report.in_flight = (group.open_count() - group.returned_count()) as u64;
+    report.members = group.members().len() as u64;
+    report.online = group.members().filter(|it| it.at().is_some()).count() as u64;
+    report.has_persistent_member |= group.has_persistent_member();
+    // A message has used up its attempts, and has found no space.
+    report.are_letters_full = attempts_max > 0 && group.failures().any(|it| it.1 >= attempts_max);
+    report.has_stopped_counting = group.has_stopped_counting();
+    (report, Some((group.id(), group.unfinished())))
+}
