@@ -292,10 +292,25 @@ groups:
         annotations:
           summary: "Nodes of {{ $labels.job }} differ in settings that must be equal. Run magpie ctl alarms to list them"
       - alert: MagpieSinkSuspended
-        expr: max by (job, sink) (magpie_sink_suspended) == 1
+        expr: max by (job, sink) (magpie_sink_suspended) == 1 or max by (job, sink) (magpie_sink_gap) == 1
         labels: {severity: critical}
         annotations:
-          summary: "Sink {{ $labels.sink }} has exceeded its budget and misses messages. Repair the receiver, then run magpie ctl sink resume"
+          summary: "Sink {{ $labels.sink }} has exceeded its budget and missed messages. Repair the receiver; magpie ctl alarms names the gap"
+      - alert: MagpieDeadLettersWaiting
+        expr: max by (job, owner) (magpie_dead_letters) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.owner }} keeps {{ $value }} dead letters. Run magpie ctl dead-letters list"
+      - alert: MagpieDeadLettersFull
+        expr: max by (job) (magpie_dead_letters_full) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Sinks or shared subscriptions of {{ $labels.job }} have no space for dead letters. Run magpie ctl alarms to list them"
+      - alert: MagpieShareGroupFailing
+        expr: max by (job) (magpie_share_failing_groups) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The members of a shared subscription of {{ $labels.job }} fail on every message. Run magpie ctl alarms to see which"
       - alert: MagpieSinkPaused
         expr: max by (job, sink) (magpie_sink_paused) == 1
         for: 5m
@@ -427,7 +442,22 @@ groups:
         expr: sum by (job, sink) (increase(magpie_sink_dead_letters_total[10m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "The receiver of sink {{ $labels.sink }} rejects messages. Read its dead-letter topic"
+          summary: "The receiver of sink {{ $labels.sink }} rejects messages. Run magpie ctl dead-letters list"
+      - alert: MagpieDeadLettersMissed
+        expr: sum by (job) (increase(magpie_dead_letters_missed_total[10m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Refused messages of {{ $labels.job }} are discarded, because there is no space for their dead letters. Retry or drop dead letters"
+      - alert: MagpieDeadLettersExpired
+        expr: sum by (job) (increase(magpie_dead_letters_expired_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Dead letters of {{ $labels.job }} were deleted for their age. Retry or drop the others in time"
+      - alert: MagpieShareAbandoned
+        expr: sum by (job) (increase(magpie_share_abandoned_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The last member has left a share group of {{ $labels.job }}, which deleted its backlog. The nodes' logs name the group"
       - alert: MagpieConnectionsRefused
         expr: >-
           sum by (job, instance) (rate(magpie_connections_refused_total{reason="connection_limit"}[5m])) > 0

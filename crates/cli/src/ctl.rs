@@ -10,6 +10,7 @@ mod backup;
 mod ban;
 mod clients;
 mod configuration;
+mod dead_letters;
 mod drain;
 mod dump;
 mod erasure;
@@ -35,6 +36,7 @@ mod retained;
 mod secrets;
 mod sessions;
 mod settings;
+mod share;
 mod sink;
 mod status;
 pub(crate) mod table;
@@ -137,6 +139,10 @@ enum Command {
     Erasure(erasure::ErasureArgs),
     /// Add, change, list, pause, resume or remove sinks, which send messages to a webhook, to Kafka or to another MQTT broker
     Sink(Box<sink::SinkArgs>),
+    /// List the shared subscriptions with their backlogs
+    Share(share::ShareArgs),
+    /// List, retry or drop the messages that a sink or a shared subscription has given up
+    DeadLetters(dead_letters::DeadLettersArgs),
     /// Add, change, remove or list users
     User(user::UserArgs),
     /// Add users to groups, remove them, or list memberships
@@ -207,6 +213,8 @@ impl CtlArgs {
             Command::Dump(args) => args.run(&node),
             Command::Erasure(args) => args.run(&node, self.json),
             Command::Sink(args) => args.run(&node, self.json),
+            Command::Share(args) => args.run(&node, self.json),
+            Command::DeadLetters(args) => args.run(&node, self.json),
             Command::User(args) => args.run(&node, self.json),
             Command::Membership(args) => args.run(&node, self.json),
             Command::Acl(args) => args.run(&node, self.json),

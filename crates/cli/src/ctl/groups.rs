@@ -18,7 +18,15 @@ pub(crate) const GROUPS: [(&str, &[&str]); 7] = [
     ),
     (
         "Message",
-        &["retained", "history", "sink", "erasure", "dump"],
+        &[
+            "retained",
+            "history",
+            "sink",
+            "share",
+            "dead-letters",
+            "erasure",
+            "dump",
+        ],
     ),
     (
         "Configuration",

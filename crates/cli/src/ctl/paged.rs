@@ -22,6 +22,8 @@ pub(super) struct Paged<T> {
     next: Option<String>,
     /// Nodes whose part is not there, of lists that all nodes are asked for.
     missing: Option<Vec<MissingNode>>,
+    /// Whether a page has said that a partition did not respond.
+    lacks_partition: bool,
 }
 
 /// Warns on standard error, so that standard output has only the result.
@@ -73,6 +75,7 @@ impl<T: DeserializeOwned + Serialize> Paged<T> {
         let mut rows = Vec::new();
         let mut next = after.map(ToOwned::to_owned);
         let mut missing: Option<Vec<MissingNode>> = None;
+        let mut lacks_partition = false;
         while rows.len() < limit {
             let query = Page {
                 limit: Some((limit - rows.len()).min(MAX)),
@@ -83,6 +86,7 @@ impl<T: DeserializeOwned + Serialize> Paged<T> {
             let (more, after) = (take(name), take("next"));
             let more: Vec<T> = serde_json::from_value(more).context(OTHER_VERSION)?;
             rows.extend(more);
+            lacks_partition |= take("complete") == false;
             let silent: Option<Vec<MissingNode>> =
                 serde_json::from_value(take("missing")).context(OTHER_VERSION)?;
             if let Some(silent) = silent {
@@ -103,6 +107,7 @@ impl<T: DeserializeOwned + Serialize> Paged<T> {
             rows,
             next,
             missing,
+            lacks_partition,
         })
     }
 
@@ -112,6 +117,10 @@ impl<T: DeserializeOwned + Serialize> Paged<T> {
 
     /// As [`require_all`], for a list that several nodes are asked for.
     pub(super) fn require_all(&self) -> anyhow::Result<()> {
+        ensure!(
+            !self.lacks_partition,
+            "the result may be incomplete, because a partition did not respond; retrying is safe"
+        );
         require_all(self.missing.as_deref().unwrap_or_default())
     }
 

@@ -71,7 +71,7 @@ enum Command {
         /// The name of the sink
         name: String,
     },
-    /// Resume a sink that is paused or suspended
+    /// Resume a sink that is paused or suspended, and end the alarm about the messages that it has missed
     Resume {
         /// The name of the sink
         name: String,
@@ -83,7 +83,7 @@ enum Command {
         /// The id of the message, as `sink list` shows it
         message_id: String,
     },
-    /// Remove a sink, and delete its backlog; on a terminal, the command asks first
+    /// Remove a sink, and delete its backlog and its dead letters; on a terminal, the command asks first
     Remove {
         /// The name of the sink
         name: String,
@@ -302,7 +302,24 @@ fn print_notes(sink: &Sink) {
     }
     if sink.suspended {
         println!(
-            "{name} has used up its budget, and misses new messages: repair the receiver or raise --bytes, then run `magpie ctl sink resume {name}`"
+            "{name} has used up its budget, and misses new messages until its backlog has halved: repair the receiver, or raise --bytes"
+        );
+    }
+    if let Some((from_ms, to_ms)) = sink.gap_from_ms.zip(sink.gap_to_ms) {
+        let [from, to] = [from_ms, to_ms].map(|it| last_seen(Some(it)));
+        println!(
+            "{name} has missed messages between {from} and {to}; `magpie ctl sink resume {name}` ends the alarm"
+        );
+    }
+    if sink.dead_letters_kept > 0 {
+        let rest = if sink.dead_letters_full {
+            ", and has no space for more"
+        } else {
+            ""
+        };
+        println!(
+            "{name} keeps {} dead letters{rest}: see `magpie ctl dead-letters list --sink {name}`",
+            sink.dead_letters_kept
         );
     }
     if sink.reading_history {
@@ -333,7 +350,8 @@ fn remove(node: &NodeHttp, name: &str, yes: bool) -> anyhow::Result<()> {
         let mut sinks = node.sinks().read()?.sinks.into_iter();
         let sink = sinks.find(|sink| sink.name == name).ok_or_else(absent)?;
         confirm(&format!(
-            "This deletes the sink {name} with its secrets and its backlog of {}{} undelivered messages. Continue?",
+            "This deletes the sink {name} with its secrets, its {} dead letters and its backlog of {}{} undelivered messages. Continue?",
+            sink.dead_letters_kept,
             if sink.complete { "" } else { "at least " },
             sink.lag_messages
         ))?;

@@ -15,6 +15,7 @@ mod ceiling;
 mod certificates;
 mod counters;
 mod counts;
+mod dead_letters;
 mod healing;
 mod history;
 mod kind;
@@ -32,6 +33,7 @@ mod zones;
 pub(crate) use ceiling::{of_lowered_offer, of_unfit_replicas};
 pub(crate) use certificates::of_client_cas;
 pub(crate) use counts::{Counts, Watched};
+pub(crate) use dead_letters::of_dead_letters;
 pub(crate) use healing::lacking;
 pub(crate) use history::of_history;
 pub(crate) use kind::Kind;
@@ -831,7 +833,7 @@ mod tests {
         status.members[0].standby = Some(standby);
         assert_eq!(nodes::of_standby(&status.members[0], &status), None);
         status.members.truncate(1);
-        let alarm = nodes::of_standby(&status.members[0], &status).unwrap();
-        assert_eq!(alarm.severity, Severity::Critical);
+        let alarm = nodes::of_standby(&status.members[0], &status);
+        assert_eq!(alarm.map(|it| it.severity), Some(Severity::Critical));
     }
 }

@@ -18,6 +18,7 @@ pub mod clients;
 pub mod configuration;
 pub mod confirmation;
 pub mod connections;
+pub mod dead_letters;
 pub mod devices;
 pub mod disconnects;
 pub mod drain;
@@ -46,6 +47,7 @@ pub mod retained;
 mod scheduled;
 pub mod sessions;
 pub mod settings;
+pub mod share_groups;
 pub mod sinks;
 pub mod status;
 pub mod subscriptions;
@@ -127,6 +129,8 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
                 receivers::routes,
                 history_rules::routes,
                 sinks::routes,
+                share_groups::routes,
+                dead_letters::routes,
             ]),
         ),
         (

@@ -107,6 +107,14 @@ routes! {
     fn resume_sink(name) = POST "/sinks/{name}/resume" => ();
     fn skip_message(name) = POST "/sinks/{name}/skip", body: sinks::Skip => ();
     fn remove_sink(name) = DELETE "/sinks/{name}" => ();
+    fn share_groups() = GET "/share-groups", query: share_groups::Params
+        => share_groups::ShareGroupList;
+    fn dead_letters() = GET "/dead-letters", query: dead_letters::ListParams
+        => dead_letters::LetterList;
+    fn retry_dead_letters() = POST "/dead-letters/retry", query: dead_letters::TakeParams
+        => dead_letters::Taken;
+    fn drop_dead_letters() = POST "/dead-letters/drop", query: dead_letters::TakeParams
+        => dead_letters::Taken;
 
     fn users() = GET "/users", query: Page<{ users::LIMIT_MAX }> => users::UserList;
     fn user(name) = GET "/users/{name}" => users::User;

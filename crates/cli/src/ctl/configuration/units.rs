@@ -8,13 +8,15 @@ use serde_json::Value;
 use crate::ctl::history::{parse_size, parse_window, period};
 
 /// The name in the file, the name in the API, and the unit there.
-pub(super) const FIELDS: [(&str, &str, Unit); 9] = [
+pub(super) const FIELDS: [(&str, &str, Unit); 11] = [
     ("for", "for_s", Unit::Seconds),
     ("edit_within", "edit_within_s", Unit::Seconds),
     ("expiry_intervals", "expiry_intervals_s", Unit::Seconds),
     ("timeout", "timeout_ms", Unit::Milliseconds),
+    ("batch_wait", "batch_wait_ms", Unit::Milliseconds),
     ("expires", "expires_ms", Unit::UnixMilliseconds),
     ("bytes", "bytes_max", Unit::Bytes),
+    ("dead_letter_bytes", "dead_letter_bytes", Unit::Bytes),
     ("user_bytes_per_day", "user_bytes_per_day", Unit::Bytes),
     ("publish_bytes_rate", "publish_bytes_rate", Unit::Bytes),
     ("max_packet_size", "max_packet_size", Unit::Bytes),

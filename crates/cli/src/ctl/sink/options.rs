@@ -49,6 +49,9 @@ pub(super) struct Options {
     /// The most messages in one request; without it, an HTTP request holds one event instead of an array
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     batch: Option<u32>,
+    /// How long each partition's batch waits to fill up, such as 10s; by default 0s
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    batch_wait: Option<Duration>,
     /// The most messages a second on each connection: one for each partition, or with Kafka for each node
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
@@ -61,6 +64,9 @@ pub(super) struct Options {
     /// Disk space for one copy of the backlog, such as 5GiB; by default 1GiB
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     bytes: Option<u64>,
+    /// Disk space for one copy of the dead letters; by default a quarter of --bytes. 0 keeps none, and deletes the present ones
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    dead_letter_bytes: Option<u64>,
     /// Timeout of one attempt; by default 15s
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     timeout: Option<Duration>,
@@ -140,10 +146,12 @@ impl Options {
             sample: self.sample.clone(),
             sample_topic: self.sample_topic.clone(),
             batch: self.batch,
+            batch_wait_ms: self.batch_wait.map(milliseconds),
             rate: self.rate,
             pause_senders: self.pause_senders,
             qos0: self.qos0,
             bytes_max: self.bytes,
+            dead_letter_bytes: self.dead_letter_bytes,
             timeout_ms: self.timeout.map(milliseconds),
             ca: read(&self.receiver_ca, read_cas)?,
             tls: self.tls.then_some(true),

@@ -352,6 +352,22 @@ fn sinks(api: &mut Api) {
     });
     api.list("GET /sinks", "sinks");
     api.call("POST /sinks/a/skip", &json!({ "message_id": id }), 204);
+    until("the letter is kept", || {
+        api.http.get("/dead-letters?sink=a")["letters"][0]["id"] == id
+    });
+    api.list("GET /dead-letters?sink=a", "letters");
+    api.call("POST /dead-letters/retry?sink=a", &NO_BODY, 200);
+    api.call(
+        "POST /dead-letters/drop?sink=a&id=000000000w004003nf6y",
+        &NO_BODY,
+        409,
+    );
+    api.call("POST /dead-letters/drop?sink=a", &NO_BODY, 200);
+    api.call("POST /dead-letters/drop?sink=absent", &NO_BODY, 404);
+    api.call("POST /dead-letters/retry?share=jobs", &NO_BODY, 400);
+    api.call("GET /share-groups", &NO_BODY, 200);
+    api.call("POST /sink-preview", &json!({ "where": "json.t > 0" }), 200);
+    api.call("POST /sink-preview", &json!({ "where": "json.t >" }), 400);
     api.delete("/sinks/a", 204);
     api.call("PUT /sinks/a", &json!({}), 404);
 

@@ -236,11 +236,41 @@ rising(
         Kind::SinkDeadLetters,
         Warning,
         metrics::SINK_DEAD_LETTERS_TOTAL.name(),
-        "messages of sinks were rejected by a receiver or skipped by an operator: read the dead-letter topics, and the last errors in magpie ctl sink list",
+        "messages of sinks were rejected by a receiver or skipped by an operator: see magpie ctl sink list, and magpie ctl dead-letters list",
     )
     .with_alert(
         "sum by (job, sink) (increase($series[10m])) > 0",
-        "The receiver of sink {{ $labels.sink }} rejects messages. Read its dead-letter topic",
+        "The receiver of sink {{ $labels.sink }} rejects messages. Run magpie ctl dead-letters list",
+    ),
+    rising(
+        Kind::DeadLettersMissed,
+        Critical,
+        metrics::DEAD_LETTERS_MISSED_TOTAL.name(),
+        "messages that a receiver or a member had refused were discarded, because there was no space for their dead letters: retry or drop dead letters, or raise their budget",
+    )
+    .with_alert(
+        "sum by (job) (increase($series[10m])) > 0",
+        "Refused messages of {{ $labels.job }} are discarded, because there is no space for their dead letters. Retry or drop dead letters",
+    ),
+    rising(
+        Kind::DeadLettersExpired,
+        Warning,
+        metrics::DEAD_LETTERS_EXPIRED_TOTAL.name(),
+        "dead letters were deleted for their age: retry or drop the others in time",
+    )
+    .with_alert(
+        "sum by (job) (increase($series[10m])) > 0",
+        "Dead letters of {{ $labels.job }} were deleted for their age. Retry or drop the others in time",
+    ),
+    rising(
+        Kind::ShareAbandoned,
+        Warning,
+        metrics::SHARE_ABANDONED_TOTAL.name(),
+        "messages were deleted because the last member left their share group, which the node's log names: give workers persistent sessions, and do not let them unsubscribe",
+    )
+    .with_alert(
+        "sum by (job) (increase($series[10m])) > 0",
+        "The last member has left a share group of {{ $labels.job }}, which deleted its backlog. The nodes' logs name the group",
     ),
     rising(
         Kind::SlowClientsDisconnected,

@@ -1,9 +1,9 @@
 //! Alarms about sinks. Only the control group's leader raises them, since it has to query every partition.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use magpie_cluster::{BlockingMessage, Cluster, SinkStatus, Status};
-use magpie_state::{Sink, SinkPause};
+use magpie_state::{Sink, SinkGap, SinkPause};
 
 use super::{Alarm, Kind, Severity};
 
@@ -66,11 +66,22 @@ fn of_sink(sink: &Sink, report: Option<&SinkStatus>, now_ms: u64) -> Vec<Alarm> 
         alarms.push(Alarm::about_cluster(kind, severity, text));
     };
     let resume = format!("run magpie ctl sink resume {name}");
-    if sink.is_suspended {
+    if sink.is_suspended || sink.gap.is_some() {
         let missed = report.map_or_else(|| "new".to_owned(), |it| it.missed.to_string());
-        let text = format!(
-            "is suspended because its backlog exceeded the budget, and has missed {missed} messages: repair the receiver or raise the budget, then {resume}"
-        );
+        let time = |ms| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms));
+        let text = match sink.gap {
+            Some(SinkGap {
+                from_ms,
+                to_ms: Some(to_ms),
+            }) => format!(
+                "collects again, but has a gap between {from} and {to}, because its backlog exceeded the budget; it has missed {missed} messages in all. To send them from history, add a sink with --from {from}. To end this alarm, {resume}",
+                from = time(from_ms),
+                to = time(to_ms),
+            ),
+            _ => format!(
+                "is suspended because its backlog exceeded the budget, and has missed {missed} messages: repair the receiver or raise the budget. It collects again below half of the budget"
+            ),
+        };
         raise(Kind::SinkSuspended, Severity::Critical, text);
     }
     let lag_ms = report.map_or(0, |it| it.lag_ms);
@@ -161,6 +172,9 @@ mod tests {
                 pause: None,
                 is_suspended: false,
                 stores_qos0: false,
+                dead_letter_bytes: None,
+                are_letters_full: false,
+                gap: None,
             },
             is_complete: true,
             complete_partitions: 1,
@@ -171,6 +185,7 @@ mod tests {
             delivered: 0,
             dead_letters: 0,
             missed: 7,
+            letters: None,
             omissions: Default::default(),
             is_failing: false,
             is_refused: false,
@@ -204,6 +219,11 @@ mod tests {
         };
         assert!(blocked_for(0).is_empty());
         assert!(blocked_for(60_000)[0].contains(r#"at message 7 on topic "a\nb" (500)"#));
+        let gap = SinkGap {
+            from_ms: NOW_MS,
+            to_ms: Some(NOW_MS + 1000),
+        };
+        assert!(texts(|it| it.sink.gap = Some(gap))[0].contains("--from 2027-01-15T08:00:00Z"));
         let both = texts(|it| {
             (it.sink.pause, it.sink.is_suspended) = (Some(SinkPause::Failed("401".into())), true)
         });

@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::alarms::{Alarm, Severity};
 use crate::alarms::{
-    Counts, Kind, of_access_limits, of_api_key, of_client_cas, of_conflicts, of_files, of_history,
-    of_lowered_offer, of_memory, of_node, of_resenders, of_routes, of_settings, of_sinks,
-    of_slow_node, of_stalled_members, of_time, of_unfit_replicas,
+    Counts, Kind, of_access_limits, of_api_key, of_client_cas, of_conflicts, of_dead_letters,
+    of_files, of_history, of_lowered_offer, of_memory, of_node, of_resenders, of_routes,
+    of_settings, of_sinks, of_slow_node, of_stalled_members, of_time, of_unfit_replicas,
 };
 use crate::error::ApiError;
 use crate::metrics::memory::MemoryUse;
@@ -94,6 +94,7 @@ impl PeerQuery for AlarmsQuery {
         }
         if let Ok(node) = state.node() {
             alarms.extend(of_sinks(node.cluster(), &status).await);
+            alarms.extend(of_dead_letters(node.cluster()));
             alarms.extend(of_history(node.cluster()));
             let cover = node.cluster().subscriptions.suggested_cover();
             alarms.extend(cover.map(|it| of_routes(&status.node_name, it.as_str())));

@@ -55,6 +55,11 @@ pub(super) fn routes() -> Vec<Route> {
             .response(404, ABSENT)
             .response(409, "Stored credentials would go to another scheme, host or port, which needs `confirm`. Or the cluster refuses the request.")
             .response(422, PROBE_FAILED),
+        Route::post("/sink-preview", preview::show)
+            .scopes(&[Admin])
+            .body_bytes_max(LIST_BYTES_MAX)
+            .doc("previewSink", "Try a condition and a template on a sample message. It reads `filters`, `where`, `body`, `body_format`, `sample` and `sample_topic`, and changes nothing.")
+            .response(200, "The result for the sample."),
         Route::post("/sinks/{name}/pause", pause)
             .scopes(&[Admin])
             .audited("sink.pause")
@@ -65,7 +70,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::post("/sinks/{name}/resume", resume)
             .scopes(&[Admin])
             .audited("sink.resume")
-            .doc("resumeSink", "Resume a sink that is paused or suspended")
+            .doc("resumeSink", "Resume a sink that is paused or suspended, and end the alarm about the messages that it has missed")
             .parameter("name", NAME)
             .response(204, "The sink collects and sends messages.")
             .response(404, ABSENT),
@@ -80,7 +85,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::delete("/sinks/{name}", remove)
             .scopes(&[Admin])
             .audited("sink.remove")
-            .doc("removeSink", "Remove a sink, and delete its backlog")
+            .doc("removeSink", "Remove a sink, and delete its backlog and its dead letters")
             .parameter("name", NAME)
             .response(204, "The sink is removed.")
             .response(404, ABSENT),
@@ -109,6 +114,9 @@ pub struct Sink {
     pub url: String,
     /// The most messages in one request; null: one event per HTTP request, or 1,000 messages for Kafka and MQTT.
     pub batch: Option<u32>,
+    /// How long each partition's batch waits to fill up, in milliseconds.
+    #[serde(default)]
+    pub batch_wait_ms: u32,
     /// The number of secrets that each request is signed with.
     pub secret_count: usize,
     /// The names of the extra headers.
@@ -155,6 +163,19 @@ pub struct Sink {
     pub bytes_max: u64,
     /// The topic for messages that the receiver rejects.
     pub dead_letter_topic: String,
+    /// The budget of one copy of its dead letters; 0 if it keeps none.
+    #[serde(default)]
+    pub dead_letter_bytes: u64,
+    /// The dead letters that it keeps, which `GET /dead-letters` lists.
+    #[serde(default)]
+    pub dead_letters_kept: u64,
+    /// Whether those have used up their budget, so that it keeps no new ones.
+    #[serde(default)]
+    pub dead_letters_full: bool,
+    /// It has missed messages since this Unix time in milliseconds; null if it has missed none since it was last resumed.
+    pub gap_from_ms: Option<u64>,
+    /// When it began to collect again; null likewise, and while it is suspended.
+    pub gap_to_ms: Option<u64>,
     /// When it was added, as Unix time in milliseconds.
     pub created_ms: u64,
     /// The first of these that applies: `paused`, `suspended`, `retrying`, `running`.
@@ -163,7 +184,7 @@ pub struct Sink {
     pub pause_reason: Option<String>,
     /// Whether it is retrying because the receiver refuses its address, login or permissions.
     pub refused: bool,
-    /// Whether it has used up its budget, and misses new messages until it is resumed.
+    /// Whether it has used up its budget, and misses new messages until its backlog has halved.
     pub suspended: bool,
     /// Whether it is still sending history, which the lag does not count.
     pub reading_history: bool,
@@ -240,11 +261,12 @@ async fn add(
     let refusal = |error| refusal(&name, error);
     cluster.sinks.check(&new).map_err(refusal)?;
     let preview = settings.preview(&new.destination, &new.filters, &cluster.clock)?;
+    let mut doubt = None;
     if settings.probe != Some(false) {
-        probe(cluster, &name, &new.destination, &new.filters).await?;
+        doubt = probe(cluster, &name, &new.destination, &new.filters).await?;
     }
     cluster.sinks.add(new).await.map_err(refusal)?;
-    let (details, mut sink) = changed(cluster, &name, &settings, preview).await?;
+    let (details, mut sink) = changed(cluster, &name, &settings, preview, doubt).await?;
     if let SinkStart::History { from_ms } = settings.start(&cluster.clock)? {
         let gaps = gap_warnings(cluster, &sink.filters, from_ms).await;
         sink.warnings.extend(gaps);
@@ -275,22 +297,24 @@ async fn set(
     }
     let preview = settings.preview(&destination, &filters, &cluster.clock)?;
     let destination = Some(destination).filter(|it| *it != known);
+    let mut doubt = None;
     if let Some(destination) = &destination {
         cluster
             .sinks
             .check_destination(destination)
             .map_err(refusal)?;
         if settings.probe != Some(false) {
-            probe(cluster, &name, destination, &filters).await?;
+            doubt = probe(cluster, &name, destination, &filters).await?;
         }
     }
     let update = SinkUpdate {
         destination,
         bytes_max: settings.bytes_max,
         stores_qos0: settings.qos0,
+        dead_letter_bytes: settings.dead_letter_bytes.map(Some),
     };
     cluster.sinks.update(&name, update).await.map_err(refusal)?;
-    changed(cluster, &name, &settings, preview).await
+    changed(cluster, &name, &settings, preview, doubt).await
 }
 
 /// The scheme, the hosts and the ports of a URL.
@@ -343,13 +367,13 @@ async fn remove(
     no_content(&name, cluster.sinks.remove(&name).await)
 }
 
-/// Tries the destination from this node.
+/// Tries the destination from this node. Returns a warning if the answer proves nothing.
 pub(super) async fn probe(
     cluster: &Cluster,
     name: &str,
     destination: &Destination,
     filters: &[String],
-) -> Result<(), ApiError> {
+) -> Result<Option<String>, ApiError> {
     let (origin, destination) = (cluster.sinks.origin(name), destination.clone());
     // This may read the system's CA files.
     let sender = tokio::task::spawn_blocking(move || Sender::new(&origin, &destination)).await;
@@ -372,13 +396,13 @@ async fn changed(
     name: &str,
     settings: &SinkSettings,
     preview: Option<SinkPreview>,
+    doubt: Option<String>,
 ) -> Result<(Extension<Details>, Json<Sink>), ApiError> {
-    let sink = Sink {
-        preview,
-        ..describe_one(cluster, name).await?
-    };
+    let mut sink = describe_one(cluster, name).await?;
+    sink.preview = preview;
+    sink.warnings.extend(doubt);
     let details = json!({
-        "filters": sink.filters, "qos0": sink.qos0, "url": sink.url, "where": sink.condition, "body": sink.body, "bytes_max": sink.bytes_max, "from": settings.from, "credentials_set": settings.credentials(),
+        "filters": sink.filters, "qos0": sink.qos0, "url": sink.url, "where": sink.condition, "body": sink.body, "bytes_max": sink.bytes_max, "dead_letter_bytes": sink.dead_letter_bytes, "from": settings.from, "credentials_set": settings.credentials(),
     });
     Ok((Extension(Details(details)), Json(sink)))
 }
@@ -450,6 +474,7 @@ fn describe(cluster: &Cluster, status: SinkStatus, skipped: u64) -> Sink {
         (.., true) => "retrying",
         _ => "running",
     };
+    let dead_letter_bytes = int64(cluster.sinks.dead_letter_budget(&sink));
     let pause_reason = sink.pause.map(|pause| match pause {
         SinkPause::Operator => "an operator paused it".to_owned(),
         SinkPause::Restored => "the cluster was restored from a backup".to_owned(),
@@ -462,6 +487,7 @@ fn describe(cluster: &Cluster, status: SinkStatus, skipped: u64) -> Sink {
         qos0: sink.stores_qos0,
         url: destination.url,
         batch: destination.batch,
+        batch_wait_ms: destination.batch_wait_ms.map_or(0, Into::into),
         secret_count: destination.secrets,
         header_names: destination.headers,
         has_ca: destination.ca,
@@ -484,6 +510,11 @@ fn describe(cluster: &Cluster, status: SinkStatus, skipped: u64) -> Sink {
         timeout_ms: destination.timeout_ms,
         bytes_max: int64(sink.bytes_max),
         dead_letter_topic: sink.dead_letter_topic,
+        dead_letter_bytes,
+        dead_letters_kept: status.letters.map_or(0, |it| it.count),
+        dead_letters_full: sink.are_letters_full,
+        gap_from_ms: sink.gap.map(|it| it.from_ms),
+        gap_to_ms: sink.gap.and_then(|it| it.to_ms),
         created_ms: sink.created_ms,
         state: state.to_owned(),
         pause_reason,

@@ -11,12 +11,14 @@ import * as clients from './clients.js';
 import * as groups from './groups.js';
 import * as history from './history.js';
 import * as keys from './keys.js';
+import * as letters from './letters.js';
 import * as messages from './messages.js';
 import * as overview from './overview.js';
 import * as retained from './retained.js';
 import * as rules from './rules.js';
 import * as sessions from './sessions.js';
 import * as settings from './settings.js';
+import * as shares from './shares.js';
 import * as sinks from './sinks.js';
 import * as subscriptions from './subscriptions.js';
 import * as tester from './tester.js';
@@ -28,19 +30,19 @@ import * as user from './user.js';
 import * as users from './users.js';
 
 /** Each has `show(main, { id, query, signal })`, which fills the page until `signal`. */
-const VIEWS = { overview, top, settings, clients, client, subscriptions, topics, retained, sessions, history, messages, sinks, user, users, groups, rules, bans, keys, tree, trace, tester };
-const ADMIN_VIEWS = ['keys', 'messages', 'sinks', 'tree'];
+const VIEWS = { overview, top, settings, clients, client, subscriptions, topics, retained, sessions, history, messages, shares, sinks, letters, user, users, groups, rules, bans, keys, tree, trace, tester };
+const ADMIN_VIEWS = ['keys', 'letters', 'messages', 'sinks', 'tree'];
 const MENU = [
   [null, [['overview', 'Overview'], ['top', 'Top users'], ['settings', 'Settings']]],
   ['Messaging', [
-    ['clients', 'Clients'], ['subscriptions', 'Subscriptions'], ['topics', 'Topics'], ['retained', 'Retained messages'], ['sessions', 'Sessions'],
+    ['clients', 'Clients'], ['subscriptions', 'Subscriptions'], ['shares', 'Share groups'], ['topics', 'Topics'], ['retained', 'Retained messages'], ['sessions', 'Sessions'],
     ['history', 'History'], ['sinks', 'Sinks'],
   ]],
   ['Access control', [['users', 'Users'], ['groups', 'Groups'], ['rules', 'ACL rules'], ['bans', 'Bans'], ['keys', 'API keys']]],
   ['Tools', [['tree', 'Topic tree'], ['trace', 'Trace'], ['tester', 'Test client']]],
 ];
 /** Where the view of one thing belongs. */
-const OF = { client: 'clients', user: 'users', messages: 'history' };
+const OF = { client: 'clients', user: 'users', messages: 'history', letters: 'shares' };
 const LOOK_EVERY_MS = 4000;
 /** After this time without a response, the last verdict is withdrawn. */
 const LATE_AFTER_MS = 2000;

@@ -5,6 +5,7 @@ import { SIZES, amount, amountOf } from './amounts.js';
 import { one, query } from './api.js';
 import { askConfirming, dialog } from './dialog.js';
 import { field, make, tick } from './dom.js';
+import { shapeFields, shapeSettings } from './shape.js';
 import { some } from './words.js';
 
 const NEW_SINK = { url: '', bytes_max: 2 ** 30, timeout_ms: 15_000, secret_count: 0, header_names: [] };
@@ -45,7 +46,9 @@ export function edit(sink = NEW_SINK) {
     field('MQTT user', { name: 'username', value: sink.username, hint: sink.username && 'Removing the user also removes the password.' }),
     field('MQTT password', { name: 'password', type: 'password', autocomplete: 'new-password', hint: stored('it') }),
     field('MQTT version', { name: 'mqtt_version', value: sink.mqtt_version ?? 'auto' }, VERSIONS));
+  const shape = shapeFields(sink);
   const showFieldsFor = (url) => {
+    shape.template.hidden = protocolOf(url) !== 'http';
     for (const [protocol, fields] of Object.entries({ http, kafka, mqtt })) fields.hidden = protocol !== protocolOf(url);
   };
   showFieldsFor(sink.url);
@@ -63,10 +66,13 @@ export function edit(sink = NEW_SINK) {
       mqtt,
       isNew && field('Start with', { name: 'from', change: (event) => { time.hidden = event.target.value !== 'time'; } }, STARTS),
       time,
+      shape.element,
       make('details', {}, make('summary', {}, 'More options'),
         field('Batch size', { name: 'batch', type: 'number', value: sink.batch, hint: 'Without it, an HTTP request holds one event instead of an array.' }),
+        field('Batch wait in seconds', { name: 'batch_wait', type: 'number', step: 'any', value: sink.batch_wait_ms / 1000 || undefined, hint: 'How long each partition waits for its batch to fill up.' }),
         field('Rate limit', { name: 'rate', type: 'number', value: sink.rate, hint: 'The most messages a second on each connection.' }),
         amount('Backlog budget', 'budget', sink.bytes_max, SIZES),
+        !isNew && amount('Dead-letter budget', 'letters', sink.dead_letter_bytes, SIZES),
         field('Timeout in seconds', { name: 'timeout', type: 'number', step: 'any', value: sink.timeout_ms / 1000 }),
         isNew && field('Dead-letter topic', { name: 'dead_letter_topic', placeholder: '$events/dead-letters/NAME' }),
         field('CA certificates', { name: 'ca', lines: 2, class: 'mono', hint: `PEM, to trust instead of the system's.${stored(sink.has_ca ? 'the stored ones' : 'those')}` }),
@@ -153,6 +159,10 @@ function settings(given, sink) {
     // The URL that is shown lacks its query.
     url: given.url === sink.url ? undefined : given.url.trim(),
     batch: Number(given.batch),
+    batch_wait_ms: Math.round(given.batch_wait * 1000),
+    // An unchanged default keeps following the budget of the backlog.
+    dead_letter_bytes: sink !== NEW_SINK && amountOf(given, 'letters') !== Number(sink.dead_letter_bytes) ? amountOf(given, 'letters') : undefined,
+    ...shapeSettings(given, protocolOf(given.url) === 'http'),
     rate: Number(given.rate),
     qos0: given.qos0,
     bytes_max: amountOf(given, 'budget'),

@@ -4,10 +4,11 @@ import { ask, keepFresh, one } from './api.js';
 import { dialog } from './dialog.js';
 import { button, make } from './dom.js';
 import { qos0Note, warnings } from './history.js';
+import { linkToLetters } from './letters.js';
 import { list } from './list.js';
 import { edit } from './sink.js';
 import { visible } from './unseen.js';
-import { ago, bytes, count, some, span } from './words.js';
+import { ago, bytes, count, moment, some, span } from './words.js';
 
 /** @typedef {Record<string, any>} Sink An entry of `GET /sinks`. */
 
@@ -26,14 +27,14 @@ export function show(main, { query, signal }) {
     signal,
     actions: [act('Add a sink', () => edit(), { class: 'main' })],
     columns: [
-      { title: 'Sink', is: 'wide', cell: (sink) => make('div', {}, make('b', {}, sink.name), make('div', { class: 'mono' }, `${sink.filters.map(visible).join(', ')} → ${sink.url}`), qos0Note(sink), warnings(sink)) },
+      { title: 'Sink', is: 'wide', cell: (sink) => make('div', {}, make('b', {}, sink.name), make('div', { class: 'mono' }, `${sink.filters.map(visible).join(', ')} → ${sink.url}`), shape(sink), qos0Note(sink), warnings(sink)) },
       { title: 'State', is: 'wide', cell: state },
       { title: 'Lag', is: 'n', cell: lag },
       { title: 'Backlog', is: 'n', cell: (sink) => twoLines(bytes(sink.backlog_bytes), `of ${bytes(sink.bytes_max)}`) },
-      { title: 'Delivered', is: 'n', cell: (sink) => twoLines(count(sink.delivered), sink.dead_letters > 0 && some(sink.dead_letters, 'dead letter')) },
+      { title: 'Delivered', is: 'n', cell: (sink) => twoLines(count(sink.delivered), sink.dead_letters_kept > 0 && linkToLetters({ sink: sink.name }, sink.dead_letters_kept, some(sink.dead_letters_kept, 'dead letter'))) },
       { title: '', is: 'do', cell: (sink) => [
         sink.pause_reason === null && offer('Pause', pause, sink),
-        (sink.pause_reason !== null || sink.suspended) && offer('Resume', resume, sink),
+        (sink.pause_reason !== null || sink.suspended || sink.gap_from_ms !== null) && offer('Resume', resume, sink),
         sink.blocking.length > 0 && offer('Skip a message', skip, sink),
         offer('Edit', edit, sink),
         offer('Remove', remove, sink, 'quiet danger'),
@@ -48,17 +49,25 @@ export function show(main, { query, signal }) {
 
 /**
  * @param {string} first
- * @param {string | false} second
+ * @param {HTMLElement | string | false} second
  */
 function twoLines(first, second) {
   return make('div', {}, first, second && make('div', { class: 'soft' }, second));
 }
 
 /** @param {Sink} sink */
+function shape(sink) {
+  const parts = [['Condition', sink.where], ['Template', sink.body]].filter(([, text]) => text);
+  return parts.map(([name, text]) => make('div', { class: 'soft' }, `${name}: `, make('span', { class: 'mono' }, text)));
+}
+
+/** @param {Sink} sink */
 function state(sink) {
   const notes = [
     sink.pause_reason !== null && `Reason: ${sink.pause_reason}`,
-    sink.suspended && 'Its budget is used up: it misses new messages until it is resumed.',
+    sink.suspended && 'Its budget is used up: it misses new messages until its backlog has halved.',
+    sink.gap_to_ms !== null && `It has a gap between ${moment(sink.gap_from_ms)} and ${moment(sink.gap_to_ms)}. Resume ends the alarm.`,
+    sink.dead_letters_full && 'It has no space for further dead letters.',
     sink.refused && 'The receiver refuses it. It keeps retrying.',
     sink.blocking.length > 0 && `It waits for message ${sink.blocking[0].id} on topic ${sink.blocking[0].topic}.`,
     sink.skipped > 0 && `It has skipped ${some(sink.skipped, 'message')} with QoS 0 or a direct topic.`,
@@ -107,7 +116,7 @@ function skip(sink) {
   const [{ id, topic, error }] = sink.blocking;
   return dialog({
     title: `Skip message ${id}?`,
-    text: `${sink.name} cannot deliver it on topic ${topic}: ${error}. It becomes a dead letter, which is kept only if something takes ${sink.dead_letter_topic}.`,
+    text: `${sink.name} cannot deliver it on topic ${topic}: ${error}. It becomes a dead letter.`,
     yes: 'Skip',
     isDangerous: true,
     submit: () => ask(`${one('sinks', sink.name)}/skip`, { method: 'POST', body: { message_id: id } }),
@@ -118,7 +127,7 @@ function skip(sink) {
 function remove(sink) {
   return dialog({
     title: `Remove ${sink.name}?`,
-    text: `This deletes the sink with its secrets and its backlog of ${backlog(sink, 'undelivered message')}.`,
+    text: `This deletes the sink with its secrets, its ${some(sink.dead_letters_kept, 'dead letter')} and its backlog of ${backlog(sink, 'undelivered message')}.`,
     yes: 'Remove',
     isDangerous: true,
     submit: () => ask(one('sinks', sink.name), { method: 'DELETE' }),

@@ -4,7 +4,7 @@
 //! right.
 
 use magpie_cluster::{
-    Cluster, GroupStatus, LogStatus, PartitionContents, Readiness, SecretMatch, Status,
+    Cluster, GroupStatus, LogStatus, PartitionContents, Readiness, SecretMatch, SinkStatus, Status,
 };
 use magpie_metrics as metrics;
 use magpie_state::control::Slowness;
@@ -28,6 +28,7 @@ pub(super) fn text(readiness: &Readiness, cluster: Option<&Cluster>) -> String {
             report_store(cluster);
             report_backups(cluster);
             report_time(cluster);
+            report_backends(cluster);
         }
     });
     let mut text = recorder.handle().render();
@@ -35,6 +36,48 @@ pub(super) fn text(readiness: &Readiness, cluster: Option<&Cluster>) -> String {
         write_syncs(&mut text, &status.log);
     }
     text
+}
+
+/// The backlogs and the dead letters, if this node leads the control group.
+fn report_backends(cluster: &Cluster) {
+    let overview = cluster.shares.overview();
+    for group in &overview.backlogs {
+        let label = || group.subscription.clone();
+        metrics::SHARE_BACKLOG_MESSAGES
+            .with(label())
+            .set(group.backlog as f64);
+        metrics::SHARE_OLDEST_SECONDS
+            .with(label())
+            .set(group.oldest_ms as f64 / 1000.0);
+    }
+    let mut full = 0;
+    let mut failing = 0;
+    for group in overview.backlogs.iter().chain(&overview.troubled) {
+        metrics::DEAD_LETTERS
+            .with(group.subscription.clone())
+            .set(group.dead_letters as f64);
+    }
+    for group in overview
+        .troubled
+        .iter()
+        .filter(|it| it.has_persistent_member)
+    {
+        full += u32::from(group.are_letters_full);
+        failing += u32::from(group.has_stopped_counting);
+    }
+    for SinkStatus { sink, letters, .. } in cluster.sinks.last_round().iter() {
+        if let Some(letters) = letters {
+            metrics::DEAD_LETTERS
+                .with(sink.name.clone())
+                .set(letters.count as f64);
+        }
+        metrics::SINK_GAP
+            .with(sink.name.clone())
+            .set(f64::from(sink.gap.is_some()));
+        full += u32::from(sink.are_letters_full);
+    }
+    metrics::DEAD_LETTERS_FULL.set(full);
+    metrics::SHARE_FAILING_GROUPS.set(failing);
 }
 
 fn report_time(cluster: &Cluster) {

@@ -171,9 +171,10 @@ impl<'a> Plan<'a> {
         }
         for sink in &self.probes {
             let probed = sinks::probe(self.cluster, &sink.name, &sink.destination, &sink.filters);
-            probed
-                .await
-                .map_err(|error| within(&format!("sinks.{}", sink.name), error))?;
+            let place = format!("sinks.{}", sink.name);
+            let doubt = probed.await.map_err(|error| within(&place, error))?;
+            let warning = doubt.map(|it| format!("{place}: {it}"));
+            self.comparison.warnings.extend(warning);
         }
         Ok(())
     }

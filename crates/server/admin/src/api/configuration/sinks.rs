@@ -19,7 +19,7 @@ use crate::error::ApiError;
 const FIXED: [&str; 2] = ["filters", "dead_letter_topic"];
 
 /// The fields that can change without a test of the destination.
-const OF_THE_BACKLOG: [&str; 2] = ["bytes_max", "qos0"];
+const OF_THE_BACKLOG: [&str; 3] = ["bytes_max", "dead_letter_bytes", "qos0"];
 
 /// The settings whose filters must not match a dead-letter topic.
 const FILTER_SETTINGS: [&str; 4] = [
@@ -48,8 +48,10 @@ pub(super) async fn compare(plan: &mut Plan<'_>, wanted: &Section) -> Result<(),
     for status in plan.cluster.sinks.status().await {
         let name = status.sink.name;
         if !wanted.contains_key(&name) {
-            let is_done =
-                status.is_complete && status.lag_messages == 0 && !status.is_reading_history;
+            let is_done = status.is_complete
+                && status.lag_messages == 0
+                && !status.is_reading_history
+                && status.letters.is_none_or(|it| it.count == 0);
             let risk = "removing the sink deletes the messages that it has not delivered";
             let difference = plan.surplus("sinks", &name).risky_if(!is_done, risk);
             plan.add(difference, Step::RemoveSink(name));
@@ -106,18 +108,27 @@ fn compare_one(
     }
     let bytes_max = sink.bytes_max.unwrap_or(SINK_BYTES_DEFAULT);
     let is_lower = known.is_some_and(|it| bytes_max < it.bytes_max);
+    let had_letters = known.is_some_and(|it| it.dead_letter_bytes != Some(0));
+    let deletes_letters = had_letters && sink.dead_letter_bytes == Some(0);
+    let has_new_letter_bytes =
+        known.is_some_and(|it| it.dead_letter_bytes != sink.dead_letter_bytes);
     let step = if known.is_some() {
         let update = SinkUpdate {
             destination: has_new_destination.then_some(sink.destination),
             bytes_max: Some(bytes_max),
             stores_qos0: Some(sink.stores_qos0),
+            dead_letter_bytes: has_new_letter_bytes.then_some(sink.dead_letter_bytes),
         };
         Step::UpdateSink(sink.name, Box::new(update))
     } else {
         Step::AddSink(Box::new(sink))
     };
-    let risk = "the sink misses messages if its backlog exceeds the lower budget";
-    plan.add(difference.risky_if(is_lower, risk), step);
+    let risk = if deletes_letters {
+        "the sink's dead letters are deleted"
+    } else {
+        "the sink misses messages if its backlog exceeds the lower budget"
+    };
+    plan.add(difference.risky_if(is_lower || deletes_letters, risk), step);
     Ok(())
 }
 
@@ -155,6 +166,7 @@ fn stored_entry(sink: &Sink) -> Value {
         filters: sink.filters.clone(),
         destination: Destination::from_bytes(&sink.destination.0).unwrap_or_default(),
         bytes_max: Some(sink.bytes_max),
+        dead_letter_bytes: sink.dead_letter_bytes,
         dead_letter_topic: Some(sink.dead_letter_topic.clone()),
         start: sink.start,
         stores_qos0: sink.stores_qos0,
@@ -171,6 +183,7 @@ fn entry_of(sink: &NewSink) -> Value {
     entry["filters"] = json!(BTreeSet::from_iter(&sink.filters));
     entry["qos0"] = json!(sink.stores_qos0);
     entry["bytes_max"] = json!(sink.bytes_max.unwrap_or(SINK_BYTES_DEFAULT));
+    entry["dead_letter_bytes"] = json!(sink.dead_letter_bytes);
     entry["dead_letter_topic"] = json!(sink.dead_letter_topic());
     entry
 }

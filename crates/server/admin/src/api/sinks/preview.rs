@@ -1,5 +1,7 @@
 //! Shows what a sink's condition and template make of a sample message.
 
+use axum::Json;
+use axum::extract::State;
 use magpie_cluster::Clock;
 use magpie_sink::{Destination, Shape};
 use serde::{Deserialize, Serialize};
@@ -7,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::SinkSettings;
 use crate::api::retained::topic_name;
 use crate::error::ApiError;
+use crate::extract::Body;
+use crate::state::SharedState;
 
 /// The result of `where` and `body` for a sample message.
 #[derive(Serialize, Deserialize)]
@@ -22,6 +26,28 @@ pub struct SinkPreview {
     pub line: Option<String>,
     /// Why such a message would become a dead letter; null if it would not.
     pub error: Option<String>,
+}
+
+pub(super) async fn show(
+    State(state): State<SharedState>,
+    Body(settings): Body<SinkSettings>,
+) -> Result<Json<SinkPreview>, ApiError> {
+    let given = |text: &Option<String>| text.clone().filter(|it| !it.is_empty());
+    let destination = Destination {
+        condition: given(&settings.condition),
+        body: given(&settings.body),
+        body_format: settings.body_format.unwrap_or_default(),
+        ..Destination::default()
+    };
+    let filters = settings
+        .filters
+        .clone()
+        .unwrap_or_else(|| vec!["#".to_owned()]);
+    let preview = settings.preview(&destination, &filters, &state.clock())?;
+    let what = "there is nothing to preview: give a condition or a template";
+    preview
+        .map(Json)
+        .ok_or_else(|| ApiError::bad_request(&what).field("where"))
 }
 
 impl SinkSettings {

@@ -32,6 +32,9 @@ pub struct SinkSettings {
     pub url: Option<String>,
     /// The most messages in one request, up to 10,000. By default, and with 0, an HTTP request holds one event instead of an array.
     pub batch: Option<u32>,
+    /// How long each partition's batch waits to fill up: at most 60,000 milliseconds, by default 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub batch_wait_ms: Option<u32>,
     /// HTTP: up to two Standard Webhooks secrets. Each request is signed with all of them. An empty list removes them.
     pub secrets: Option<Vec<String>>,
     /// HTTP: extra request headers by name. Their values are never shown. They replace all stored ones, so an empty object removes those.
@@ -93,6 +96,9 @@ pub struct SinkSettings {
     pub timeout_ms: Option<u32>,
     /// The budget of one copy of the backlog: at least 64 KiB, by default 1 GiB.
     pub bytes_max: Option<u64>,
+    /// The budget of one copy of the dead letters; by default a quarter of `bytes_max`. With 0, the sink keeps none, and deletes those that it has.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dead_letter_bytes: Option<u64>,
     /// Whether to try a new or changed destination first; true by default.
     pub probe: Option<bool>,
 }
@@ -104,6 +110,7 @@ impl SinkSettings {
             filters: self.filters()?,
             destination: self.applied_to(Destination::default())?,
             bytes_max: self.bytes_max,
+            dead_letter_bytes: self.dead_letter_bytes,
             dead_letter_topic: self.dead_letter_topic.clone(),
             start: self.start(clock)?,
             stores_qos0: self.qos0 == Some(true),
@@ -199,6 +206,7 @@ impl SinkSettings {
             secret.filter(|_| owner.as_deref() != Some(""))
         };
         let keeps_body = self.body.as_deref() != Some("");
+        let known_wait_ms = known.batch_wait_ms.filter(|_| self.batch != Some(0));
         let destination = Destination {
             condition: replaced(known.condition, self.condition.as_ref()),
             body: replaced(known.body, self.body.as_ref()),
@@ -210,6 +218,7 @@ impl SinkSettings {
                 .unwrap_or(keeps_body && known.body_deletes),
             url: self.url.clone().unwrap_or(known.url),
             batch: self.batch.or(known.batch).filter(|batch| *batch > 0),
+            batch_wait_ms: self.batch_wait_ms.map_or(known_wait_ms, NonZeroU32::new),
             secrets: self.secrets.clone().unwrap_or(known.secrets),
             headers: self.headers.clone().unwrap_or(known.headers),
             ca: replaced(known.ca, self.ca.as_ref()),
