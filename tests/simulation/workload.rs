@@ -37,6 +37,7 @@ pub(crate) mod other_broker;
 mod outcast;
 mod partial_partition;
 mod permissions;
+mod pool;
 mod rebalance;
 mod receipts;
 pub(crate) mod receiver;

@@ -101,6 +101,10 @@ pub(crate) enum Fault {
     /// A user joins a chat while the node of its session is set aside and frozen. It needs three nodes and
     /// [access](super::Plan::has_access), and occurs only once in a plan.
     MissedJoin(usize),
+    /// A pool of workers and a sink fail on some jobs, while nodes are killed. It occurs only once in a plan.
+    Pool {
+        in_order: bool,
+    },
     /// A whole rebalance, in a plan without devices.
     ObservedRebalance,
     /// A traced user discards a queue.

@@ -202,6 +202,7 @@ impl Plan {
         it.maybe_add_logouts();
         it.maybe_let_time_pass();
         it.maybe_end_with_stale_reads();
+        it.maybe_end_with_a_pool();
         it.maybe_add_standby();
         it.draw_switches();
         it.maybe_fill_memory_instead();

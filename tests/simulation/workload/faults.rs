@@ -67,6 +67,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         | Fault::Ceiling
         | Fault::Crowd
         | Fault::MissedJoin(_)
+        | Fault::Pool { .. }
         | Fault::ObservedRebalance
         | Fault::CleanStart
         | Fault::Erasures
@@ -223,6 +224,7 @@ pub(super) async fn apply(
         Fault::Ceiling => Box::pin(ceiling::observe(world)).await?,
         Fault::Crowd => Box::pin(super::crowd::observe(world)).await?,
         Fault::MissedJoin(node) => Box::pin(super::missed_join::observe(world, node)).await?,
+        Fault::Pool { in_order } => Box::pin(super::pool::observe(world, in_order)).await?,
         Fault::Revocations => Box::pin(permissions::observe(world, time)).await?,
         Fault::Logouts => Box::pin(logouts::observe(world)).await?,
         Fault::Fleet => Box::pin(fleet::observe(world)).await?,

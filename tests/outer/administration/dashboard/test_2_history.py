@@ -2,10 +2,13 @@
 
 import base64
 import json
+from urllib.parse import quote
 
 import pytest
 
+import packets
 from administration.dashboard.actions import HISTORY_TOPIC, MARKUP, shows
+from kit.mqtt.blocking import Client
 from kit.webhook import receiving_with_headers
 from report import wait_until
 
@@ -147,3 +150,61 @@ def test_a_sink_is_probed_paused_changed_and_resumed_and_shows_its_lag_but_no_se
         page.press("Remove archive")
         page.press("Remove")
         page.see("There are no sinks.")
+
+
+def test_a_template_is_previewed_and_corrected_and_its_dead_letters_are_retried(page, nodes):
+    bodies = []
+    with receiving_with_headers(lambda _, body: bodies.append(body) or 200) as url:
+        page.open("sinks")
+        page.press("Add a sink")
+        page.fill("Name", "shaped")
+        page.fill("Topic filters", "shaped/#")
+        page.fill("URL", url)
+        page.click("dialog summary")
+        page.fill("Condition", "json.t > 30")
+        page.fill("Template", '{"n": {{ json.name }}}')
+        page.fill("Sample payload", '{"t": "31"}')
+        page.press("Preview")
+        page.see("needs two numbers or two texts")
+        page.fill("Sample payload", json.dumps({"t": 31, "name": MARKUP}))
+        page.press("Preview")
+        page.see("It is sent.")
+        page.press("Add")
+        page.see("Condition: json.t > 30")
+
+        publish(nodes[1], f"shaped/{MARKUP}", [json.dumps({"t": 31, "label": it}) for it in (MARKUP, "second")])
+        page.see("2 dead letters")
+        page.press("Edit shaped")
+        page.fill("Template", '{"n": {{ json.label }}}')
+        page.press("Save")
+        page.see("json.label")
+        page.open("letters?sink=shaped")
+        page.see("a value is missing")
+        assert page.count("img") == 0, "the page has the markup of a message"
+        page.press("Retry all")
+        page.press("Retry")
+        page.see("Retried 2 dead letters")
+        page.see("There are no dead letters.")
+        assert [json.loads(it) for it in bodies if it] == [{"n": MARKUP}, {"n": "second"}]
+        nodes[0].ctl("sink", "remove", "shaped", "--yes")
+
+
+def test_a_share_group_shows_its_backlog_and_leads_to_its_dead_letters(page, nodes):
+    worker = Client(nodes[0].mqtt, "worker", clean=False, properties=packets.session_expiry(60))
+    worker.subscribe("$share/pool/queued/#", qos=1)
+    publish(nodes[1], "queued/a", ["refused", "one", "two"])
+    worker.send(packets.packet(packets.PUBACK, worker.receive(packets.PUBLISH).packet_id.to_bytes(2, "big") + b"\x80"))
+    worker.disconnect()
+    page.open("shares")
+    page.see("0 of 1")
+    page.open(f"letters?share={quote('$share/pool/queued/#', safe='')}")
+    page.see("a member answered with 0x80")
+    page.press("Drop all")
+    page.press("Drop")
+    page.see("There are no dead letters.")
+    assert nodes[0].api.get("/share-groups")["groups"][0]["backlog"] == 2
+    nodes[0].ctl("dead-letters", "retry", "--share", "$share/pool/queued/#")
+    worker = Client(nodes[0].mqtt, "worker", clean=False)
+    for _ in range(2):
+        worker.answer(worker.receive(packets.PUBLISH))
+    worker.disconnect()

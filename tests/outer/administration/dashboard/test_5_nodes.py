@@ -22,7 +22,7 @@ RESOURCES = "[aria-label=Resources] tbody tr"
 USAGE = r"node\d\s+[\d.]+\s% of \d+ cores?\s+[\d.]+ MiB of [\d.]+ [GMT]iB\s+(\w+ [\d.]+ MiB,?\s+)+[\d.]+\s% used, [\d.]+ [GMT]iB free"
 VIEWS = (
     "overview", "clients", "client/phone-00", "subscriptions", "topics", "retained", "sessions", "users", "user/anna", "groups?user=anna", "rules", "bans",
-    "keys", "tree", "trace", "tester", "history", f"messages?topic={quote(HISTORY_TOPIC, safe='')}", "sinks", "top", "settings",
+    "keys", "tree", "trace", "tester", "history", f"messages?topic={quote(HISTORY_TOPIC, safe='')}", "sinks", "shares", "top", "settings",
 )
 
 

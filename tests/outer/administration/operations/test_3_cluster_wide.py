@@ -155,7 +155,12 @@ def test_all_nodes_agree_on_sinks(operator: Operator) -> None:
         operator.always("sink list", lambda it: itemgetter("state", "timeout_ms")(it["sinks"][0]), ("paused", 7000))
         sent = operator.api("POST /publish", {"topic": "orders"})["id"]
         operator.refuses(f"sink skip hook {sent}", "paused sink")
+        operator.refuses("dead-letters retry --sink hook", "is paused")
         operator.ctl("sink resume hook")
+        operator.always("dead-letters list --sink hook", itemgetter("letters"), [])
+        operator.ctl("dead-letters retry --sink hook")
+        operator.ctl("dead-letters drop --sink hook --yes")
+        operator.always("share list --filter orders", itemgetter("groups"), [])
         wait_until("the webhook gets the message", 30, lambda: any(sent.encode() in body for body in bodies))
         operator.ctl("sink remove hook --yes")
         operator.always("GET /sinks", itemgetter("sinks"), [])

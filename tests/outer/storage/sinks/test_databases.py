@@ -132,6 +132,8 @@ class Plant:
         found = Counter((it["magpie-original-id"], it["magpie-original-topic"], payload) for it, payload in letters)
         assert found == Counter((it.id, it.topic, it.payload) for it in self.readings if it.id in failures)
         assert [it for it, _ in letters if failures[it["magpie-original-id"]] not in it["magpie-reason"]] == []
+        kept = [it["id"] for page in self.node.api.pages("/dead-letters", sink=name) for it in page["letters"]]
+        assert sorted(kept) == sorted(failures)
 
 
 def payload_of(message: Json) -> bytes:
@@ -156,7 +158,8 @@ def plant(magpie: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pl
         chat = stack.enter_context(webhook.receiving_with_headers(take))
         plant = Plant(stack.enter_context(Cluster(magpie, 3, STEADY)), *databases, posts)
         plant.operator.file("chat.url", chat)
-        for heading in ("Keep dead letters", "Write into ClickHouse", "Write into InfluxDB", "Post alarms to a chat"):
+        plant.node.api.keep_history("$events/dead-letters/#")
+        for heading in ("Write into ClickHouse", "Write into InfluxDB", "Post alarms to a chat"):
             plant.type("".join(manual.blocks(GUIDE, "sh", heading)))
         yield plant
 

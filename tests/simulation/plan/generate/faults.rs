@@ -430,6 +430,15 @@ impl Generator {
         self.plan.steps.iter().any(|it| disturbs(&it.1))
     }
 
+    pub(super) fn maybe_end_with_a_pool(&mut self) {
+        let seed = self.plan.seed;
+        if seed % 7 == 2 && self.is_disturbed() {
+            let in_order = seed.is_multiple_of(3);
+            let step = Step::Fault(Fault::Pool { in_order }, 0);
+            self.plan.steps.push((self.at_ms + 1000, step));
+        }
+    }
+
     fn push_fault(&mut self, fault: Fault) {
         // The longest exceeds `cluster.down_after`.
         let step = Step::Fault(fault, self.pick(&[100, 1000, 3000, 13_000]));

@@ -96,11 +96,12 @@ const REQUESTS: [(&str, &str); 6] = [
 
 /// Later ones may depend on earlier ones.
 #[rustfmt::skip]
-const CALLS: [(&str, &str, &str); 49] = [
+const CALLS: [(&str, &str, &str); 50] = [
     ("GET", "/metrics", ""),
     ("GET", "status", ""),
     ("GET", "alarms", ""),
     ("GET", "top", ""),
+    ("GET", "share-groups?limit=10", ""),
     ("GET", "clients?limit=10", ""),
     ("GET", "clients?user=probe&nodes=all", ""),
     ("GET", "clients/known{n}/subscriptions", ""),
