@@ -4,6 +4,7 @@
 //! evaluation are bounded, and no value leaves the place that the template gives it.
 
 mod line;
+mod missing;
 mod ordering;
 mod sample;
 
@@ -86,6 +87,7 @@ impl Shape {
         environment.set_fuel(Some(FUEL));
         if is_strict {
             ordering::install(&mut environment);
+            missing::install(&mut environment);
             environment.set_formatter(|out, _, value| line::mark_checked(out, value));
         } else {
             environment.set_formatter(|out, _, value| line::mark(out, value));
@@ -325,7 +327,9 @@ fn describe(error: &Error) -> String {
         ErrorKind::OutOfFuel => "it takes too many steps".to_owned(),
         ErrorKind::WriteFailure => return "its result exceeds 1 MiB".to_owned(),
         ErrorKind::UndefinedError => "a value is missing".to_owned(),
-        _ if let Some(own @ (ordering::MISMATCH | line::NOT_FINITE)) = error.detail() => {
+        _ if let Some(own @ (ordering::MISMATCH | missing::NO_NUMBER | line::NOT_FINITE)) =
+            error.detail() =>
+        {
             own.to_owned()
         }
         ErrorKind::InvalidOperation => "a value has the wrong type, or is out of range".to_owned(),

@@ -53,7 +53,8 @@ const PLACES: [&str; 7] = [
     "[C][0]",
     "range(1 if C else 0) | list",
 ];
-const OPERATORS: [(&str, &str, fn(Ordering) -> bool); 4] = [
+type Holds = fn(Ordering) -> bool;
+const OPERATORS: [(&str, &str, Holds); 4] = [
     ("<", "lt", Ordering::is_lt),
     ("<=", "le", Ordering::is_le),
     (">", "gt", Ordering::is_gt),
@@ -200,4 +201,29 @@ fn comparisons_are_strict_in_statements_and_filters_too() {
             "{template}: {why}"
         );
     }
+}
+
+#[test]
+fn no_filter_makes_an_ordinary_value_of_a_missing_one() {
+    for (expression, bad) in [
+        ("json.a | int", r#"{"a": "NaN"}"#),
+        ("json.a | int", r#"{"a": null}"#),
+        ("json.a | float | int", r#"{"a": "inf"}"#),
+        ("json.a | float | int | string", r#"{"a": null}"#),
+        ("[json.a] | join(',')", "{}"),
+        ("[json] | map(attribute='a') | sum", "{}"),
+        ("[json] | sum(attribute='a')", "{}"),
+        ("2 if json.a is ne(1) else 0", "{}"),
+        ("0 if json.a is eq(1) else 2", "{}"),
+    ] {
+        let shape = shape("", &format!("{{{{ {expression} }}}}"), BodyFormat::Text);
+        assert_eq!(
+            line(&shape, "a", r#"{"a": 2}"#).as_deref(),
+            Ok("2"),
+            "{expression}"
+        );
+        assert!(line(&shape, "a", bad).is_err(), "{expression}");
+    }
+    let shape = shape("", "{{ json.a | int(7) }}", BodyFormat::Text);
+    assert_eq!(line(&shape, "a", r#"{"a": "NaN"}"#).as_deref(), Ok("7"));
 }
