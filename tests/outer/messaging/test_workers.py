@@ -10,6 +10,7 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from urllib.parse import quote
 
 import pytest
 
@@ -81,7 +82,61 @@ def test_of_10000_jobs_exactly_the_three_poisonous_ones_become_dead_letters(clus
         worker.result()
     assert {it["payload"] for it in cluster.nodes[2].api.get("/dead-letters", share=subscription)["letters"]} == poison
     assert processed == {str(it) for it in range(10_000)} - poison
-    assert "0 dead letters were retried, and 3 dropped" in cluster.nodes[0].ctl("dead-letters", "drop", "--share", subscription).stdout
+    assert "0 retried, 3 dropped" in cluster.nodes[0].ctl("dead-letters", "drop", "--share", subscription).stdout
+
+
+def offline_worker(node: Node, name: str, subscription: str, qos: int = 1) -> None:
+    client = Client(node.mqtt, name, clean=False, properties=packets.session_expiry(600))
+    client.subscribe(subscription, qos=qos)
+    client.disconnect()
+
+
+def test_an_erased_letter_no_longer_holds_back_its_topic(cluster: Cluster) -> None:
+    node, subscription = cluster.nodes[0], "$share/held;magpie-order=topic/held/+"
+    offline_worker(node, "held", subscription)
+    bad = node.api.publish("held/a", "bad")
+    for _ in range(5):
+        with contextlib.closing(Client(node.mqtt, "held", clean=False, properties=packets.session_expiry(600))) as worker:
+            assert worker.receive(packets.PUBLISH).payload == b"bad"
+    await_group(node, subscription, dead_letters=1)
+    node.api.publish("held/a", "next")
+
+    response = node.api.request("POST", f"/api/v1/dead-letters/drop?share={quote(subscription, safe='')}", {"id": bad})
+    assert response.status == 400, "a selection in the body must not drop everything"
+    assert "there is no shared subscription" in node.ctl("dead-letters", "list", "--share", "$share/held/held/+", code=1).stderr
+    node.ctl("erasure", "message", "held/a", bad)
+    with contextlib.closing(Client(node.mqtt, "held", clean=False)) as worker:
+        job = worker.receive(packets.PUBLISH, seconds=PATIENCE_S)
+        assert job.payload == b"next"
+        await_group(node, subscription, dead_letters=0)
+        worker.answer(job)
+        await_group(node, subscription, backlog=0)
+
+
+def test_expired_and_erased_jobs_leave_the_backlog_of_an_offline_pool(cluster: Cluster) -> None:
+    node, subscription = cluster.nodes[0], "$share/idle/idle"
+    offline_worker(node, "idle", subscription)
+    for _ in range(10):
+        node.api.publish("idle", "short", expiry_s=1)
+    erased = node.api.publish("idle", "erased")
+    await_group(node, subscription, backlog=1)
+    node.ctl("erasure", "message", "idle", erased)
+    await_group(node, subscription, backlog=0, oldest_ms=0)
+
+
+def test_a_qos_2_job_that_ends_with_its_session_is_counted(cluster: Cluster) -> None:
+    def abandoned() -> float:
+        return sum(it.api.metric("magpie_share_abandoned_total") for it in cluster.nodes)
+
+    node, subscription = cluster.nodes[0], "$share/exact/exact"
+    before = abandoned()
+    offline_worker(node, "exact-other", subscription)
+    with contextlib.closing(Client(node.mqtt, "exact", clean=False, properties=packets.session_expiry(600))) as worker:
+        worker.subscribe(subscription, qos=2)
+        node.api.publish("exact", "job", qos=2)
+        worker.receive(packets.PUBLISH)
+    Client(node.mqtt, "exact").disconnect()
+    wait_until("the job is counted", PATIENCE_S, lambda: abandoned() == before + 1, every=0.2)
 
 
 def test_the_guide_while_a_node_is_killed(cluster: Cluster) -> None:

@@ -90,8 +90,9 @@ impl DeadLettersArgs {
                         after,
                     })
                 };
-                Paged::read("letters", *limit, after.as_deref(), request)?.print(json, table);
-                Ok(())
+                let letters = Paged::read("letters", *limit, after.as_deref(), request)?;
+                letters.print(json, table);
+                letters.warning.map_or(Ok(()), |it| bail!(it))
             }
             Command::Retry {
                 owner,
@@ -137,7 +138,7 @@ fn take(
     let mut all = Taken::default();
     let summary = |all: &Taken| {
         format!(
-            "{} dead letters were retried, and {} dropped",
+            "dead letters: {} retried, {} dropped",
             all.retried, all.dropped
         )
     };
@@ -150,6 +151,7 @@ fn take(
         all.retried += taken.retried;
         all.dropped += taken.dropped;
         all.failure = taken.failure;
+        all.warning = taken.warning;
         params.after = taken.next;
         if params.after.is_none() {
             break;
@@ -160,7 +162,7 @@ fn take(
     } else {
         println!("{}", summary(&all));
     }
-    if let Some(failure) = all.failure {
+    if let Some(failure) = all.failure.or(all.warning) {
         bail!(failure);
     }
     Ok(())

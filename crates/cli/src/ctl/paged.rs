@@ -24,6 +24,8 @@ pub(super) struct Paged<T> {
     missing: Option<Vec<MissingNode>>,
     /// Whether a page has said that a partition did not respond.
     lacks_partition: bool,
+    /// The last `warning` of a page.
+    pub(super) warning: Option<String>,
 }
 
 /// Warns on standard error, so that standard output has only the result.
@@ -76,6 +78,7 @@ impl<T: DeserializeOwned + Serialize> Paged<T> {
         let mut next = after.map(ToOwned::to_owned);
         let mut missing: Option<Vec<MissingNode>> = None;
         let mut lacks_partition = false;
+        let mut warning = None;
         while rows.len() < limit {
             let query = Page {
                 limit: Some((limit - rows.len()).min(MAX)),
@@ -87,6 +90,7 @@ impl<T: DeserializeOwned + Serialize> Paged<T> {
             let more: Vec<T> = serde_json::from_value(more).context(OTHER_VERSION)?;
             rows.extend(more);
             lacks_partition |= take("complete") == false;
+            warning = take("warning").as_str().map(str::to_owned).or(warning);
             let silent: Option<Vec<MissingNode>> =
                 serde_json::from_value(take("missing")).context(OTHER_VERSION)?;
             if let Some(silent) = silent {
@@ -108,6 +112,7 @@ impl<T: DeserializeOwned + Serialize> Paged<T> {
             next,
             missing,
             lacks_partition,
+            warning,
         })
     }
 

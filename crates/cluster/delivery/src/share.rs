@@ -88,7 +88,7 @@ impl Shares {
             stop,
             Arc::clone(&this),
             |this, partition, group| async move {
-                let expiring = letter_expiry::lead(&group, &this.partitions.clock);
+                let expiring = letter_expiry::lead(&group, this.queued.reader(partition));
                 tokio::join!(this.measure(partition, &group), expiring);
             },
         );

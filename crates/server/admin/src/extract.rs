@@ -119,6 +119,26 @@ impl<T: DeserializeOwned + Default, S: Send + Sync> FromRequest<S> for OptionalB
     }
 }
 
+/// Refuses a body with content. Without it, a caller that put its selection there would select everything.
+pub(crate) struct NoBody;
+
+impl<S: Send + Sync> FromRequest<S> for NoBody {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
+        match RawBody::from_request(request, state)
+            .await?
+            .bytes
+            .trim_ascii()
+        {
+            b"" | b"null" | b"{}" => Ok(Self),
+            _ => Err(ApiError::bad_request(
+                &"this request takes no body: give its parameters in the query",
+            )),
+        }
+    }
+}
+
 /// A JSON body that the handler parses itself, because it has several forms.
 pub(crate) struct RawBody {
     bytes: Bytes,

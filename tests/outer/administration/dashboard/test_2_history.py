@@ -160,7 +160,7 @@ def test_a_template_is_previewed_and_corrected_and_its_dead_letters_are_retried(
         page.fill("Name", "shaped")
         page.fill("Topic filters", "shaped/#")
         page.fill("URL", url)
-        page.click("dialog summary")
+        page.click("dialog summary:text-is(\"Condition and template\")")
         page.fill("Condition", "json.t > 30")
         page.fill("Template", '{"n": {{ json.name }}}')
         page.fill("Sample payload", '{"t": "31"}')

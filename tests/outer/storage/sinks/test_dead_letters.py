@@ -82,7 +82,7 @@ def test_a_retry_restores_the_messages_and_stops_at_one_that_fails_again(node: N
         receiver.status, receiver.bad = 503, "\0"
         assert "when the receiver works" in node.ctl(*retry, "--drop-failed", code=1).stderr
         receiver.status, receiver.bad = 200, "bad always"
-        assert "1 dead letters were retried, and 1 dropped" in node.ctl(*retry, "--drop-failed").stdout
+        assert "1 retried, 1 dropped" in node.ctl(*retry, "--drop-failed").stdout
         assert receiver.payloads() == ["bad first", "bad last"]
         await_sink(node, dead_letters_kept=0, dead_letters=4)
 

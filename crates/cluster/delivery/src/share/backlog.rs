@@ -21,6 +21,7 @@ use tonic::Status;
 use super::Shares;
 use super::tally::{self, Tally};
 use crate::proto;
+use crate::queued::fetch::{Fetch, Reader};
 
 const LOG: &str = "magpie_cluster::share::backlog";
 
@@ -32,6 +33,8 @@ const VALID_FOR_MAX: Duration = Duration::from_secs(30);
 /// The most subscriptions in one reply, and the most bytes of their filters.
 const PAGE_GROUPS: usize = 1000;
 const PAGE_BYTES: usize = 256 << 10;
+/// The most reads that one count makes to pass the expired and erased messages at the head of backlogs.
+const HEAD_READS_MAX: usize = 64;
 /// The shortest time between two looks for groups that have ended.
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 
@@ -47,11 +50,76 @@ pub(super) struct Backlogs {
 #[derive(Default)]
 struct GroupTally {
     unassigned: Tally,
+    /// While no member is online, nothing else passes the messages that have expired or were erased.
+    head: Head,
     /// The messages up to the group's `next` of each topic that is behind.
     behind: BTreeMap<TopicName, Tally>,
 }
 
+/// The first message of a backlog that can still be delivered.
+#[derive(Default)]
+struct Head {
+    /// No such message is at or below this position.
+    after: Position,
+    /// If one follows it: the newest erasure when it was read, and its expiry in Unix milliseconds.
+    found: Option<(Position, Option<u64>)>,
+}
+
+/// Finds heads, with a limited number of reads.
+struct HeadFinder<'a> {
+    reader: Reader<'a>,
+    /// The partition's newest erasure.
+    erased: Position,
+    reads_left: usize,
+}
+
+impl HeadFinder<'_> {
+    /// Moves a head to the first message above `next`, or as far towards it as the reads allow.
+    async fn advance(&mut self, head: &mut Head, filter: &TopicFilter, next: Position) {
+        let now = self.reader.partitions.clock.later();
+        let is_valid = |(erased, expires_ms)| erased == self.erased && !now.has_passed(expires_ms);
+        if head.after >= next && head.found.is_some_and(is_valid) {
+            return;
+        }
+        *head = Head {
+            after: head.after.max(next),
+            found: None,
+        };
+        let mut fetch = Fetch {
+            filters: vec![filter.clone()],
+            after: head.after,
+            bytes_max: 1,
+        };
+        while self.reads_left > 0 {
+            self.reads_left -= 1;
+            let page = self.reader.matching_once(&fetch).await;
+            let Some(page) = page.ok().filter(|it| it.upto > head.after) else {
+                return;
+            };
+            if let Some(first) = page
+                .items
+                .iter()
+                .find(|it| !now.has_passed(it.expires_ms()))
+            {
+                head.after = Position(first.position.0 - 1);
+                head.found = Some((self.erased, first.expires_ms()));
+                return;
+            }
+            head.after = page.upto;
+            (fetch.after, fetch.bytes_max) = (page.upto, usize::MAX);
+        }
+    }
+}
+
 impl Shares {
+    fn head_finder(&self, partition: PartitionId, group: &Partition) -> HeadFinder<'_> {
+        HeadFinder {
+            reader: self.queued.reader(partition),
+            erased: group.with_state(|it| it.pending_erasures().newest()),
+            reads_left: HEAD_READS_MAX,
+        }
+    }
+
     /// Offers a partition's measurements for one term, and counts the abandoned messages.
     pub(super) async fn measure(&self, partition: PartitionId, group: &Partition) {
         let backlogs = Arc::default();
@@ -71,7 +139,8 @@ impl Shares {
                 Vec::from_iter(state.share_groups().ended_after(before).cloned())
             });
             for (unfinished, index) in ended {
-                self.count_abandoned(partition, &unfinished, index).await;
+                self.count_abandoned(self.head_finder(partition, group), &unfinished, index)
+                    .await;
             }
             tokio::time::sleep(LOOK_PAUSE).await;
             // It fails only if the replica has stopped, which ends the term.
@@ -79,12 +148,16 @@ impl Shares {
         }
     }
 
-    async fn count_abandoned(&self, partition: PartitionId, ended: &Unfinished, ended_at: u64) {
+    async fn count_abandoned(&self, mut finder: HeadFinder<'_>, ended: &Unfinished, ended_at: u64) {
+        let partition = finder.reader.partition;
         let mut messages = ended.open as u64;
-        if let Some(index) = self.partitions.groups.index(partition) {
+        let index = self.partitions.groups.index(partition);
+        if let Some(index) = index.filter(|_| ended.next <= Position::end_of(ended_at)) {
             let behind = ended.behind.iter();
             let behind = behind.map(|(topic, after)| (topic.clone().into(), *after, ended.next));
-            let rest = (ended.filter.clone(), ended.next, Position::end_of(ended_at));
+            let mut head = Head::default();
+            finder.advance(&mut head, &ended.filter, ended.next).await;
+            let rest = (ended.filter.clone(), head.after, Position::end_of(ended_at));
             for (filter, after, upto) in Vec::from_iter(behind.chain([rest])) {
                 let counted = tally::count(&index, &filter, after, upto).await;
                 messages += counted.map_or(0, |it| it.count);
@@ -94,7 +167,7 @@ impl Shares {
             magpie_metrics::SHARE_ABANDONED_TOTAL.increment(messages);
             if self.abandoned_log.admits_about(partition) {
                 let subscription = ended.filter.as_str();
-                tracing::warn!(target: LOG, %partition, ?subscription, messages, "the last member has left a share group, which deletes its backlog");
+                tracing::warn!(target: LOG, %partition, ?subscription, messages, "messages of a share group are deleted, because its last member has left, or a session with unacknowledged QoS 2 messages has ended");
             }
         }
     }
@@ -119,7 +192,8 @@ impl Shares {
         let mut backlogs = backlogs.lock().await;
         if backlogs.valid_until.is_none_or(|it| it <= Instant::now()) {
             let attempts_max = self.partitions.config.settings.get().share_attempts_max;
-            let measuring = backlogs.measure(&group, &index, attempts_max);
+            let finder = self.head_finder(partition, &group);
+            let measuring = backlogs.measure(&group, &index, finder, attempts_max);
             measuring.await.map_err(unavailable)?;
         }
         Ok(backlogs.page(&request))
@@ -131,6 +205,7 @@ impl Backlogs {
         &mut self,
         group: &Partition,
         index: &PartitionIndex,
+        mut finder: HeadFinder<'_>,
         attempts_max: u8,
     ) -> io::Result<()> {
         let began = Instant::now();
@@ -146,6 +221,12 @@ impl Backlogs {
             if let Some((id, unfinished)) = live {
                 let tally = self.tallies.entry(id).or_default();
                 tally.update(index, &unfinished, upto).await?;
+                if report.online == 0 && tally.unassigned.count() > 0 {
+                    finder
+                        .advance(&mut tally.head, &filter, unfinished.next)
+                        .await;
+                    tally.update(index, &unfinished, upto).await?;
+                }
                 let tallies = || tally.behind.values().chain([&tally.unassigned]);
                 report.backlog = unfinished.open as u64 + tallies().map(Tally::count).sum::<u64>();
                 let firsts = tallies()
@@ -203,7 +284,8 @@ impl GroupTally {
             behind,
             ..
         } = unfinished;
-        self.unassigned.update(index, filter, *next, upto).await?;
+        let after = self.head.after.max(*next);
+        self.unassigned.update(index, filter, after, upto).await?;
         // The state lists the topics in order.
         self.behind
             .retain(|topic, _| behind.binary_search_by(|it| it.0.cmp(topic)).is_ok());

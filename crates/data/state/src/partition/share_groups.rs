@@ -553,6 +553,13 @@ impl ShareGroups {
         };
         self.journal.note(id);
         let group = self.groups.get_mut(&id).expect("a member is of a group");
+        let open = group.members[&member].has.positions();
+        let ends = |it: &Position| {
+            let open = group.open.get(*it);
+            open.is_some_and(|open| matches!(fate(*it, open.qos), Fate::Ends))
+        };
+        self.ended
+            .note_unacknowledged(group, open.filter(ends).count());
         group.take_messages(member, &mut self.derived, changed, fate);
         let gone = group.members.remove(&member).expect("indexed");
         self.derived.remove_member(&gone);

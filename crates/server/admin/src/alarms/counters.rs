@@ -266,7 +266,7 @@ rising(
         Kind::ShareAbandoned,
         Warning,
         metrics::SHARE_ABANDONED_TOTAL.name(),
-        "messages were deleted because the last member left their share group, which the node's log names: give workers persistent sessions, and do not let them unsubscribe",
+        "messages were deleted because the last member left their share group, or their member's session ended at QoS 2; the node's log names the group: give workers persistent sessions, and do not let them unsubscribe",
     )
     .with_alert(
         "sum by (job) (increase($series[10m])) > 0",

@@ -17,7 +17,7 @@ use super::page::limit;
 use super::sinks::refusal;
 use crate::audit::Details;
 use crate::error::ApiError;
-use crate::extract::Query;
+use crate::extract::{NoBody, Query};
 use crate::route::Route;
 use crate::state::SharedState;
 
@@ -93,6 +93,9 @@ pub struct LetterList {
     pub letters: Vec<Letter>,
     /// The `after` for the next page; null on the last page.
     pub next: Option<String>,
+    /// Present if the shared subscription has neither a group nor dead letters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// A message that its sink or share group has given up.
@@ -131,6 +134,9 @@ pub struct Taken {
     pub next: Option<String>,
     /// Why the retry of a sink has stopped; null if it has not. The remaining letters stay.
     pub failure: Option<String>,
+    /// Present if the shared subscription has neither a group nor dead letters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 enum Owner<'a> {
@@ -173,12 +179,15 @@ async fn list(
             LetterList {
                 letters: letters.into_iter().map(describe).collect(),
                 next: next.map(|it| it.to_string()),
+                warning: None,
             }
         }
         Owner::Share(filter) => {
             let listing = cluster.shares.letters(&filter, parse_cursor(after)?, limit);
             let (letters, next) = listing.await?;
             LetterList {
+                warning: warn_if_unknown(cluster, &filter, letters.is_empty() && after.is_none())
+                    .await,
                 letters: letters.into_iter().map(flatten).map(describe).collect(),
                 next: next.map(cursor_text),
             }
@@ -192,6 +201,7 @@ async fn list(
 async fn retry(
     State(state): State<SharedState>,
     Query(params): Query<TakeParams>,
+    _: NoBody,
 ) -> Result<(Extension<Details>, Json<Taken>), ApiError> {
     take(state.formed_cluster()?, &params, true).await
 }
@@ -199,6 +209,7 @@ async fn retry(
 async fn drop_letters(
     State(state): State<SharedState>,
     Query(params): Query<TakeParams>,
+    _: NoBody,
 ) -> Result<(Extension<Details>, Json<Taken>), ApiError> {
     take(state.formed_cluster()?, &params, false).await
 }
@@ -241,6 +252,7 @@ async fn take(
                     .has_more
                     .then(|| result.failures_in_a_row.to_string()),
                 failure: result.failure,
+                warning: None,
             };
         }
         Owner::Share(filter) => {
@@ -253,6 +265,8 @@ async fn take(
                 .take_letters(&filter, choice, is_retry)
                 .await?;
             taken.next = result.next.map(cursor_text);
+            taken.warning =
+                warn_if_unknown(cluster, &filter, result.count == 0 && after.is_none()).await;
             if is_retry {
                 taken.retried = result.count;
             } else {
@@ -269,6 +283,21 @@ async fn take(
         "sink": params.sink, "share": params.share, "id": params.id, "retried": taken.retried, "dropped": taken.dropped,
     });
     Ok((Extension(Details(details)), Json(taken)))
+}
+
+/// A mistyped subscription must not look like one without dead letters.
+async fn warn_if_unknown(
+    cluster: &Cluster,
+    filter: &TopicFilter,
+    is_empty: bool,
+) -> Option<String> {
+    if !is_empty {
+        return None;
+    }
+    let page = cluster.shares.status(filter.as_str(), "").await;
+    (page.groups.is_empty() && page.is_complete).then(|| {
+format!("there is no shared subscription {:?}: magpie ctl share list shows all. In a URL, write + as %2B and # as %23", filter.as_str())
+})
 }
 
 fn invalid_cursor() -> ApiError {

@@ -106,6 +106,7 @@ impl<T> Part for State<T> {}
 impl<T> Part for axum::Extension<T> {}
 impl Part for HeaderMap {}
 impl Part for RawBody {}
+impl Part for crate::extract::NoBody {}
 impl Part for StatusCode {}
 impl Part for Response {}
 

@@ -65,12 +65,28 @@ impl ShareGroup {
 
 impl EndedGroups {
     pub(super) fn note(&mut self, group: &ShareGroup) {
+        self.push(group.unfinished());
+    }
+
+    /// Notes the QoS 2 messages that end with the session of a member.
+    pub(super) fn note_unacknowledged(&mut self, group: &ShareGroup, open: usize) {
+        if open > 0 {
+            self.push(Unfinished {
+                filter: group.filter.clone(),
+                next: Position(u64::MAX),
+                behind: Vec::new(),
+                open,
+                oldest_open: None,
+            });
+        }
+    }
+
+    fn push(&mut self, unfinished: Unfinished) {
         while self.bytes > ENDED_BYTES_MAX
             && let Some((oldest, _)) = self.latest.pop_front()
         {
             self.bytes -= oldest.bytes();
         }
-        let unfinished = group.unfinished();
         self.count += 1;
         self.bytes += unfinished.bytes();
         self.latest.push_back((unfinished, self.applying));
