@@ -151,7 +151,8 @@ enum Command {
     Acl(acl::AclArgs),
     /// Check whether a user may publish or subscribe to a topic, and by which ACL rules or memberships
     ///
-    /// Rules that come from a token or from the HTTP authenticator are not considered.
+    /// `explain message USER TOPIC ID` lists the reasons why a user has or lacks a message. Rules
+    /// that come from a token or from the HTTP authenticator are not considered.
     Explain(explain::ExplainArgs),
     /// Add, remove or list bans of clients, users and addresses
     Ban(ban::BanArgs),

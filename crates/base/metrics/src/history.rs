@@ -48,6 +48,8 @@ crate::description::declare! {
     HISTORY_REPAIR_STALLED_SECONDS: Gauge(partition) = "magpie_history_repair_stalled_seconds";
     /// History that this node has copied from other replicas.
     HISTORY_REPAIRED_BYTES_TOTAL: Counter = "magpie_history_repaired_bytes_total";
+    /// Time from a request to $history/, $chats/ or $timeline/ until its answer. The kind is page, counts, chats, timeline or members.
+    HISTORY_REQUEST_DURATION_SECONDS: Histogram(kind) = "magpie_history_request_duration_seconds";
     /// Requests for message history over HTTP or MQTT, by outcome: ok or the error code.
     HISTORY_REQUESTS_TOTAL: Counter(via = ["http", "mqtt"], outcome = ["ok", "rate_limited", "unavailable"]) = "magpie_history_requests_total";
     /// History that this node has received from magpie ctl restore-history.

@@ -15,6 +15,8 @@ crate::description::declare! {
     HTTP_CONNECTIONS: Gauge = "magpie_http_connections";
     /// HTTP connections closed and API requests refused because of http.max_connections.
     HTTP_REFUSED_TOTAL: Counter = "magpie_http_refused_total";
+    /// Time from the head of an authorized request to the HTTP API until the head of its response. The route is a pattern, such as /users/{name}/chats.
+    HTTP_REQUEST_DURATION_SECONDS: Histogram(method, route) = "magpie_http_request_duration_seconds";
     /// Duration of fsyncs of the log.
     LOG_FSYNC_SECONDS: Histogram = "magpie_log_fsync_seconds";
     /// Segment files of the log in use.

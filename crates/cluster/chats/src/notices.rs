@@ -25,6 +25,7 @@ use losses::Losses;
 const MARKERS_MAX: usize = 65_536;
 const MEMBERSHIPS_MAX: usize = 16_384;
 const TYPING_MAX: usize = 4096;
+const DELIVERED_MAX: usize = 2048;
 /// The most notices in one call.
 const CALL_NOTICES_MAX: usize = 1024;
 /// A node that takes this much longer than its link needs misses the batch, and delays the next one no more.
@@ -46,7 +47,7 @@ pub struct ChatNotices {
 struct Outgoing {
     waiting: Vec<proto::ChatNotice>,
     is_sending: bool,
-    /// Whether a notice other than typing was dropped since the last batch.
+    /// Whether a notice other than typing or `delivered` was dropped since the last batch.
     has_dropped: bool,
     /// The number of the last call that is finished or given up.
     sent: u64,
@@ -79,16 +80,17 @@ impl ChatNotices {
     }
 
     pub(crate) fn send(self: &Arc<Self>, notice: proto::ChatNotice) {
-        let limit = match (notice.is_typing, notice.is_of_membership) {
-            (true, _) => TYPING_MAX,
-            (_, true) => MEMBERSHIPS_MAX,
-            _ => MARKERS_MAX,
+        let (limit, may_be_lost) = match &notice {
+            it if it.delivered.is_some() => (DELIVERED_MAX, true),
+            it if it.is_typing => (TYPING_MAX, true),
+            it if it.is_of_membership => (MEMBERSHIPS_MAX, false),
+            _ => (MARKERS_MAX, false),
         };
         let mut outgoing = self.outgoing.lock();
         if outgoing.waiting.len() < limit {
             outgoing.waiting.push(notice);
         } else {
-            outgoing.has_dropped |= !notice.is_typing;
+            outgoing.has_dropped |= !may_be_lost;
         }
         if !std::mem::replace(&mut outgoing.is_sending, true) {
             magpie_task::spawn(Arc::clone(self).send_all());
@@ -211,6 +213,7 @@ fn decode(notice: &proto::ChatNotice) -> Option<(MarkerChange, Option<ActivityKi
         is_updated: notice.is_updated,
     };
     let kind = (notice.receipt.map(|it| ActivityKind::Read(Position(it))))
+        .or_else(|| Some(ActivityKind::Delivered(Position(notice.delivered?))))
         .or_else(|| notice.is_typing.then_some(ActivityKind::Typing))
         .or_else(|| notice.is_of_membership.then_some(ActivityKind::Membership));
     Some((change, kind))

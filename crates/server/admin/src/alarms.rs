@@ -37,7 +37,7 @@ pub(crate) use dead_letters::of_dead_letters;
 pub(crate) use healing::lacking;
 pub(crate) use history::of_history;
 pub(crate) use kind::Kind;
-pub(crate) use limits::of_access_limits;
+pub(crate) use limits::{FullUsers, of_access_limits};
 pub(crate) use memory::of_memory;
 pub(crate) use resources::resource_of;
 pub use settings::export_digest;

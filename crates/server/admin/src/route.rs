@@ -12,10 +12,10 @@
 )]
 
 use axum::Router;
-use axum::extract::DefaultBodyLimit;
+use axum::extract::{DefaultBodyLimit, Request};
 use axum::handler::Handler;
 use axum::http::Method;
-use axum::middleware::from_fn;
+use axum::middleware::{Next, from_fn};
 use axum::routing::{MethodFilter, MethodRouter, on};
 use magpie_access::Scope;
 
@@ -25,7 +25,6 @@ use crate::state::SharedState;
 use crate::{audit, catch_up};
 
 pub(crate) struct Route {
-    #[cfg(test)]
     pub(crate) method: Method,
     /// The path below `/api/v1`.
     pub(crate) path: &'static str,
@@ -75,7 +74,6 @@ impl Route {
     ) -> Self {
         let filter = MethodFilter::try_from(method.clone()).expect("one of the four methods above");
         Self {
-            #[cfg(test)]
             method: method.clone(),
             path,
             handler: on(filter, handler),
@@ -147,6 +145,17 @@ impl Route {
                 audit::record(action, caller, params, request, next)
             }));
         }
+        let (method, path) = (self.method, self.path);
+        handler = handler.layer(from_fn(move |request: Request, next: Next| {
+            let method = method.to_string();
+            let durations = magpie_metrics::HTTP_REQUEST_DURATION_SECONDS.with(method, path);
+            async move {
+                let began = tokio::time::Instant::now();
+                let response = next.run(request).await;
+                durations.record(began.elapsed());
+                response
+            }
+        }));
         // Outermost: a request outside its scope is recorded as refused access, which is rate limited, and not as a change.
         let scopes = self.scopes;
         let authorize = from_fn(move |request, next| authorize(scopes, request, next));

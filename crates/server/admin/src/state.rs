@@ -10,7 +10,7 @@ use magpie_cluster::{Clock, Cluster, Readiness};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::alarms::Watched;
+use crate::alarms::{FullUsers, Watched};
 use crate::drain::Drain;
 use crate::error::ApiError;
 use crate::metrics::resources::Resources;
@@ -58,6 +58,7 @@ pub(crate) struct State {
     pub(crate) resources: Mutex<Resources>,
     /// Recent values of the counters that raise alarms.
     pub(crate) watched: Watched,
+    pub(crate) full_users: FullUsers,
 }
 
 impl State {
@@ -85,6 +86,7 @@ impl State {
             latency: latency::Window::new(),
             resources: Mutex::default(),
             watched: Watched::default(),
+            full_users: FullUsers::default(),
         }
     }
 

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `list` | lists a user's chats with their newest messages, counts unread messages, and merges timelines |
 //! | `markers` | sets and reads markers, and clears chats |
+//! | `explain` | finds the reasons why a user has or lacks a message |
 //! | `watches` | follows the members of open chats |
 //! | `request` | parses a request to `$chats/` or `$timeline/`, and encodes its answer and the notices |
 //! | `auth` | derives permissions from a user's memberships |
@@ -11,12 +12,13 @@
 //! | `publish` | verifies edits and deletes |
 //! | `connection` | holds one connection's marks, watches and membership subscriptions |
 //!
-//! The first four serve clients and the HTTP API, and know no connection. Each of the others
+//! The first five serve clients and the HTTP API, and know no connection. Each of the others
 //! extends the top-level module of its name. The cluster stores the memberships and markers, and
 //! [`crate::history`] reads the messages.
 
 pub(crate) mod auth;
 pub(crate) mod connection;
+mod explain;
 mod list;
 mod markers;
 pub(crate) mod publish;
@@ -33,6 +35,7 @@ use self::watches::Watches;
 use crate::delivery::history::{Code, Failure, Reader};
 use crate::limits::startups::Startups;
 
+pub use explain::{Explained, Finding};
 pub use list::{Chat, ChatList, ChatQuery, Timeline, TimelineQuery, Unread, parse_filter};
 pub use markers::{MarkerRequest, MarkerState};
 

@@ -156,6 +156,7 @@ routes! {
     fn preview_rules() = POST "/acl/preview", query: Targets, body: acl::preview::RuleChange
         => acl::preview::AclPreview;
     fn explain() = GET "/explain", query: explain::Params => explain::Explanation;
+    fn explain_message() = GET "/explain/message", query: explain::MessageParams => explain::MessageExplanation;
     fn bans() = GET "/bans", query: Page<{ bans::LIMIT_MAX }> => Value;
     fn add_ban(target) = PUT "/bans/{target}", body: bans::NewBan => bans::Ban;
     fn remove_ban(target) = DELETE "/bans/{target}" => ();

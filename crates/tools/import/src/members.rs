@@ -62,6 +62,7 @@ pub(crate) enum Bookmark {
     Read,
     Receipt,
     Cleared,
+    Delivered,
 }
 
 /// The source of a bookmark's position, the best first.
@@ -116,7 +117,7 @@ impl Membership<'_> {
         time.map_or(Window::ANY, |(_, time_ms)| Window {
             // A user may read an old message, and leave the newer ones unread.
             earliest_ms: match bookmark {
-                Bookmark::Read | Bookmark::Receipt => 0,
+                Bookmark::Read | Bookmark::Receipt | Bookmark::Delivered => 0,
                 Bookmark::Joined | Bookmark::Cleared => time_ms.saturating_sub(SLACK_MS),
             },
             latest_ms: time_ms + SLACK_MS,
@@ -144,7 +145,13 @@ impl Window {
 }
 
 impl Bookmark {
-    pub(crate) const ALL: [Self; 4] = [Self::Joined, Self::Read, Self::Receipt, Self::Cleared];
+    pub(crate) const ALL: [Self; 5] = [
+        Self::Joined,
+        Self::Read,
+        Self::Receipt,
+        Self::Cleared,
+        Self::Delivered,
+    ];
 
     pub(crate) const fn field(self) -> &'static str {
         match self {
@@ -152,11 +159,12 @@ impl Bookmark {
             Self::Read => "read",
             Self::Receipt => "receipt",
             Self::Cleared => "cleared",
+            Self::Delivered => "delivered",
         }
     }
 
     fn report_unknown(self, origin: Origin, findings: &Findings) {
-        if matches!(self, Self::Read | Self::Receipt) {
+        if matches!(self, Self::Read | Self::Receipt | Self::Delivered) {
             let what = "markers that are left out, because they name no message of their chat";
             return findings.warn(origin, what);
         }
@@ -313,7 +321,7 @@ impl Reader<'_> {
             }
             self.records.advance()?;
         }
-        let [joined, read, receipt, cleared] = found;
+        let [joined, read, receipt, cleared, delivered] = found;
         // A reader that starts below the floor would be told of a gap.
         let joined = joined.unwrap_or_default().max(Position::end_of(FLOOR));
         let partitions = partitions_of(&membership.filter, self.partitions);
@@ -323,6 +331,9 @@ impl Reader<'_> {
         if let Some(receipt) = receipt {
             membership.marker.set_receipt(receipt, membership.options);
         }
+        membership
+            .marker
+            .deliver(delivered.unwrap_or_default(), membership.options);
         Ok(())
     }
 }

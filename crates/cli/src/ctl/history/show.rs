@@ -100,6 +100,7 @@ impl ShowArgs {
                 from: self.from.clone(),
                 amends_upto: None,
                 without_quiet: self.without_quiet.then_some(true),
+                without_superseded: None,
                 property_name: self.property.as_ref().map(|it| it.0.clone()),
                 property_value: self.property.as_ref().map(|it| it.1.clone()),
             };

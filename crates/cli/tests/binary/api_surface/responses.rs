@@ -274,6 +274,11 @@ fn history_pages(api: &mut Api) {
     );
     api.list("GET /users/ann/chats", "chats");
     api.call("GET /users/ann/timeline", &NO_BODY, 200);
+    let explain = format!(
+        "GET /explain/message?user=ann&topic=paged&id={}",
+        id.as_str().unwrap()
+    );
+    api.list(&explain, "findings");
     api.call("GET /memberships/count?filter=paged", &NO_BODY, 200);
     api.list("GET /memberships?filter=paged", "memberships");
     api.call("POST /unread", &json!({ "users": ["ann"] }), 200);

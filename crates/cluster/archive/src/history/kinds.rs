@@ -1,6 +1,6 @@
 //! Selects the messages of a page by their kind.
 //!
-//! Edits, deletes and notices of erasures pass every filter. They need not have the properties of
+//! Edits, deletes and notices of erasures pass the filters by property. They need not have the properties of
 //! the messages that they change, and a reader that missed one would show a text that is gone.
 
 use magpie_codec::{ERASED_PROPERTY, MessageProperties};
@@ -13,6 +13,8 @@ use crate::proto;
 pub struct MessageKinds {
     /// Leaves out quiet messages, such as reactions.
     pub without_quiet: bool,
+    /// Leaves out an edit if the page has a newer one of its original. The newest message must come first.
+    pub without_superseded: bool,
     /// Only messages that have a user property with this name and this value.
     pub property: Option<(String, String)>,
 }
@@ -38,7 +40,7 @@ impl MessageKinds {
         !self.is_filter() || self.admits(message.properties().as_ref())
     }
 
-    /// Whether any message is left out.
+    /// Whether any message is left out for its properties.
     pub(super) const fn is_filter(&self) -> bool {
         self.without_quiet || self.property.is_some()
     }
@@ -47,6 +49,7 @@ impl MessageKinds {
         let name = selection.property_name.clone();
         Self {
             without_quiet: selection.without_quiet,
+            without_superseded: selection.without_superseded,
             property: name.zip(selection.property_value.clone()),
         }
     }
@@ -69,6 +72,7 @@ mod tests {
         [(false, false), (true, false), (false, true), (true, true)].map(|(without_quiet, has)| {
             let kinds = MessageKinds {
                 without_quiet,
+                without_superseded: false,
                 property: has.then(|| ("thread".to_owned(), "7".to_owned())),
             };
             kinds.admits(Some(&properties).filter(|it| !it.user_properties.is_empty()))

@@ -148,12 +148,15 @@ pub(crate) async fn serve(
     groups.await_time().await;
     let rules = archive.dated_rules().await.map_err(unavailable)?;
     let awaited = archive.awaited();
+    let wants_erased = request.selections.iter().any(|it| it.wants_erased);
+    let erasures = wants_erased.then(|| archive.group.with_state(|it| it.erasures().clone()));
     let later = groups.clock().later();
     let earlier = groups.clock().earlier();
     let read = move || {
         let mut reader = Reader {
             rules,
             awaited,
+            erasures,
             upto: Position::end_of(request.index).0,
             later,
             earlier,

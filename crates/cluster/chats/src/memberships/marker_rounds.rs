@@ -1,4 +1,4 @@
-//! Commits the read markers that nobody waits for in rounds, keeping only the highest of each user and chat (ADR 49).
+//! Commits the markers that nobody waits for in rounds, keeping only the highest of each user, chat and kind (ADR 49).
 //!
 //! A marker follows nearly every delivery, so markers would otherwise cause more commits than messages. Those of a round share their log
 //! entries, disk writes and notices. A marker on a quiet node starts a round at once.
@@ -8,14 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magpie_codec::{Text, TopicName};
 use magpie_partitions::{Error, Partitions};
 use magpie_state::{PartitionId, Position, partition_of};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use super::markers::{Outcome, commit, record};
+use super::markers::{MarkerKey, Outcome, commit};
 
 const ROUND_EVERY: Duration = Duration::from_millis(200);
 /// The most records in one submission, which then fits into a log entry even with the longest names.
@@ -30,11 +29,11 @@ pub(super) struct MarkerRounds {
 
 #[derive(Default)]
 struct State {
-    waiting: BTreeMap<(PartitionId, Text, TopicName), Waiting>,
+    waiting: BTreeMap<(PartitionId, MarkerKey), Waiting>,
     is_running: bool,
 }
 
-/// The markers of one user and chat, each with its caller.
+/// The markers of one key, each with its caller.
 #[derive(Default)]
 struct Waiting(Vec<(Position, oneshot::Sender<Result<Outcome, Error>>)>);
 
@@ -64,14 +63,15 @@ impl MarkerRounds {
     pub(super) async fn commit(
         self: &Arc<Self>,
         partitions: &Partitions,
-        (user, chat, read): (Text, TopicName, Position),
+        key: MarkerKey,
+        upto: Position,
         hurry: impl Future<Output = ()>,
     ) -> Result<Outcome, Error> {
         let (caller, mut outcome) = oneshot::channel();
         {
             let mut state = self.state.lock();
-            let key = (partition_of(&user, partitions.count()), user, chat);
-            state.waiting.entry(key).or_default().0.push((read, caller));
+            let key = (partition_of(&key.user, partitions.count()), key);
+            state.waiting.entry(key).or_default().0.push((upto, caller));
             if !std::mem::replace(&mut state.is_running, true) {
                 magpie_task::spawn(Arc::clone(self).run(partitions.clone()));
             }
@@ -95,7 +95,7 @@ impl MarkerRounds {
                 let partition = *partition;
                 let same = std::iter::from_fn(|| round.next_if(|(key, _)| key.0 == partition));
                 let (records, waiting): (Vec<_>, Vec<_>) = (same.take(RECORDS_MAX))
-                    .map(|((_, user, chat), it)| (record(user, chat, it.highest(), None), it))
+                    .map(|((_, key), it)| (key.record(it.highest(), None), it))
                     .unzip();
                 let stream = partitions.stream(partition).clone();
                 magpie_task::spawn(async move {
@@ -113,7 +113,7 @@ impl MarkerRounds {
         }
     }
 
-    fn take(&self) -> Option<BTreeMap<(PartitionId, Text, TopicName), Waiting>> {
+    fn take(&self) -> Option<BTreeMap<(PartitionId, MarkerKey), Waiting>> {
         let mut state = self.state.lock();
         state.is_running = !state.waiting.is_empty();
         state.is_running.then(|| std::mem::take(&mut state.waiting))

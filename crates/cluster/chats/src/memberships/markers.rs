@@ -1,4 +1,4 @@
-//! Commits read markers, mutes and private texts, and tells the user's other devices and the chat's
+//! Commits markers, mutes and private texts, and tells the user's other devices and the chat's
 //! watchers.
 //!
 //! A mark is one record in the user's partition, and shares its log entry with the node's other submissions.
@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use magpie_codec::{Text, TopicName};
 use magpie_partitions::stream::Stream;
 use magpie_partitions::{Committed, Error, Exception, MarkerChange};
+use magpie_state::control::Requirement;
 use magpie_state::{
     ClientId, Position, Record, TextChange, TopicMembership, TopicMembershipRecord, partition_of,
 };
@@ -44,18 +45,28 @@ impl Outcome {
     }
 }
 
-pub(super) fn record(
-    user: Text,
+/// One of a membership's markers.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct MarkerKey {
+    pub(super) user: Text,
     chat: TopicName,
-    read: Position,
-    muted_until_ms: Option<u64>,
-) -> Record {
-    Record::TopicMembership(Box::new(TopicMembershipRecord::Mark {
-        user,
-        chat: chat.into(),
-        read,
-        muted_until_ms,
-    }))
+    /// It is `delivered`, or else `read`.
+    is_delivered: bool,
+}
+
+impl MarkerKey {
+    pub(super) fn record(self, upto: Position, muted_until_ms: Option<u64>) -> Record {
+        let (user, chat) = (self.user, self.chat.into());
+        Record::TopicMembership(Box::new(match self.is_delivered {
+            true => TopicMembershipRecord::Delivered { user, chat, upto },
+            false => TopicMembershipRecord::Mark {
+                user,
+                chat,
+                read: upto,
+                muted_until_ms,
+            },
+        }))
+    }
 }
 
 pub(super) async fn commit(stream: &Stream, records: &[Record]) -> Result<Committed, Error> {
@@ -77,21 +88,14 @@ impl TopicMemberships {
         hurry: Option<Hurry>,
     ) -> BoxFuture<'_, Result<Option<MarkedMembership>, Error>> {
         Box::pin(async move {
-            let user = change.user.clone();
-            let chat = change.chat.clone();
-            let read = change.read.unwrap_or(Position::START);
-            let partitions = &self.partitions;
-            let Outcome { index, exception } = match (hurry, change.muted_until_ms) {
-                (Some(hurry), None) => {
-                    let rounds = &self.marker_rounds;
-                    rounds.commit(partitions, (user, chat, read), hurry).await?
-                }
-                (_, muted_until_ms) => {
-                    let stream = partitions.stream(partition_of(&user, partitions.count()));
-                    let records = [record(user, chat, read, muted_until_ms)];
-                    Outcome::of(&commit(stream, &records).await?, 0)
-                }
+            let key = MarkerKey {
+                user: change.user.clone(),
+                chat: change.chat.clone(),
+                is_delivered: false,
             };
+            let read = change.read.unwrap_or(Position::START);
+            let committing = self.commit_marker(key, read, change.muted_until_ms, hurry);
+            let Outcome { index, exception } = committing.await?;
             if exception == Some(Exception::Refused) {
                 return Ok(None);
             }
@@ -101,6 +105,60 @@ impl TopicMemberships {
             }
             Ok(membership.map(|it| (it, index)))
         })
+    }
+
+    /// As [`mark`](Self::mark), for the marker `delivered`. Only the chat's watchers get a notice.
+    ///
+    /// # Errors
+    /// Also [`Error::TooNew`].
+    pub fn mark_delivered<'a>(
+        &'a self,
+        user: &'a Text,
+        chat: &'a TopicName,
+        upto: Position,
+        hurry: Option<Hurry>,
+    ) -> BoxFuture<'a, Result<Option<MarkedMembership>, Error>> {
+        Box::pin(async move {
+            if !self.control.allows(Requirement::DELIVERED_MARKERS.version) {
+                return Err(Error::TooNew(Requirement::DELIVERED_MARKERS));
+            }
+            let key = MarkerKey {
+                user: user.clone(),
+                chat: chat.clone(),
+                is_delivered: true,
+            };
+            let Outcome { index, .. } = self.commit_marker(key, upto, None, hurry).await?;
+            let membership = self.one(user, chat.as_str(), index).await?;
+            let shown = membership.as_ref().filter(|it| it.options.receipts);
+            if let Some(delivered) = shown.and_then(|it| it.marker.delivered_upto()) {
+                self.notices.send(proto::ChatNotice {
+                    user: user.to_string(),
+                    chat: chat.to_string(),
+                    delivered: Some(delivered.0),
+                    ..Default::default()
+                });
+            }
+            Ok(membership.map(|it| (it, index)))
+        })
+    }
+
+    async fn commit_marker(
+        &self,
+        key: MarkerKey,
+        upto: Position,
+        muted_until_ms: Option<u64>,
+        hurry: Option<Hurry>,
+    ) -> Result<Outcome, Error> {
+        let partitions = &self.partitions;
+        if let (Some(hurry), None) = (hurry, muted_until_ms) {
+            return self
+                .marker_rounds
+                .commit(partitions, key, upto, hurry)
+                .await;
+        }
+        let stream = partitions.stream(partition_of(&key.user, partitions.count()));
+        let records = [key.record(upto, muted_until_ms)];
+        Ok(Outcome::of(&commit(stream, &records).await?, 0))
     }
 
     /// Changes a user's private text, and returns its membership; `None` if there is none. The

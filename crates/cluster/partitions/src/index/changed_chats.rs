@@ -45,7 +45,8 @@ fn changed_chat(record: Record) -> Option<u32> {
         return None;
     };
     let chat = match *record {
-        TopicMembershipRecord::Mark { chat, .. } => chat,
+        TopicMembershipRecord::Mark { chat, .. }
+        | TopicMembershipRecord::Delivered { chat, .. } => chat,
         TopicMembershipRecord::Change { change, .. } => change.filter,
         TopicMembershipRecord::Request { request, .. } => request.change.filter,
         _ => return None,

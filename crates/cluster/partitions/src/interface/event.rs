@@ -48,6 +48,8 @@ pub struct ChatActivity {
 pub enum ActivityKind {
     /// The user shows receipts, and has read up to this position.
     Read(Position),
+    /// The user shows receipts, and a device has received the messages up to this position.
+    Delivered(Position),
     /// The user is typing.
     Typing,
     /// The user's membership may have begun, ended or changed.

@@ -258,4 +258,6 @@ impl Version {
     pub const DEAD_LETTERS: Self = Self(10);
     /// A sink's batch can wait to fill up.
     pub const BATCH_WAITS: Self = Self(10);
+    /// A membership records the messages that its user's devices have received.
+    pub const DELIVERED_MARKERS: Self = Self(10);
 }

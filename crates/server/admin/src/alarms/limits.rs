@@ -1,11 +1,16 @@
 //! Alarms for cluster-wide limits that are nearly reached.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use magpie_access::{API_KEYS_MAX, BANS_MAX, REVOCATIONS_MAX, RULES_MAX, Snapshot, USERS_MAX};
 use magpie_cluster::GroupStatus;
 
-use super::{Alarm, Kind, Severity};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::counts::MINUTES;
+use super::{Alarm, Kind, NAMED_MAX, Severity};
 
 /// A limit raises an alarm when this part of a partition's share is used.
 pub(super) const USED_MAX: f64 = 0.8;
@@ -24,6 +29,34 @@ pub(super) fn of_limits(groups: &[GroupStatus]) -> impl Iterator<Item = Alarm> {
         let text = format!("A partition has used 80 % or more of its share of {setting}, and refuses requests at 100 %: raise that limit with magpie ctl settings set");
         Alarm::about_cluster(Kind::LimitNearlyReached, Severity::Warning, text).with_subject(&setting)
     })
+}
+
+/// The users to whom `cluster.user_memberships_max` has last refused a membership through this node, the newest first.
+#[derive(Default)]
+pub(crate) struct FullUsers(Mutex<VecDeque<(String, Instant)>>);
+
+impl FullUsers {
+    pub(crate) fn record(&self, user: &str) {
+        let mut users = self.0.lock();
+        users.retain(|it| it.0 != user);
+        users.push_front((user.to_owned(), Instant::now()));
+        users.truncate(NAMED_MAX);
+    }
+
+    /// The alarms of all nodes for one user are equal, and so are shown once.
+    pub(crate) fn alarms(&self) -> Vec<Alarm> {
+        let mut users = self.0.lock();
+        users.retain(|it| it.1.elapsed() < Duration::from_mins(MINUTES as u64));
+        let setting = "cluster.user_memberships_max";
+        let alarm = |(user, _): &(String, _)| {
+            let text = format!(
+                "The user {user:?} could not join a group because of {setting}: remove memberships of that user, or raise the limit with magpie ctl settings set"
+            );
+            Alarm::about_cluster(Kind::LimitNearlyReached, Severity::Warning, text)
+                .with_subject(setting)
+        };
+        users.iter().map(alarm).collect()
+    }
 }
 
 /// These limits have no setting.

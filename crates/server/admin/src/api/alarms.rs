@@ -74,6 +74,7 @@ impl PeerQuery for AlarmsQuery {
                 .filter_map(|key| of_api_key(key, now_ms)),
         );
         alarms.extend(of_access_limits(policy.tables()));
+        alarms.extend(state.full_users.alarms());
         alarms.extend(protection::alarm(state, state.cluster()?));
         alarms.extend(MemoryUse::of(state).and_then(|it| of_memory(&status.node_name, &it)));
         let unfit = state.cluster()?.budget.unfit_replicas();

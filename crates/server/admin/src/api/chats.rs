@@ -44,7 +44,7 @@ pub(super) fn routes() -> Vec<Route> {
             .response(409, NOT_ENABLED),
         Route::put("/users/{name}/chats/{topic}", mark)
             .scopes(&[Backend])
-            .doc("markChat", "Move a user's read marker in a chat forward, mute the chat, clear it for this user, or set the user's private text. The user's devices are notified.")
+            .doc("markChat", "Move a user's markers in a chat forward, mute the chat, clear it for this user, or set the user's private text. The user's devices are notified.")
             .parameter("name", NAME)
             .parameter("topic", "The topic of the chat.")
             .response_of::<schema::ChatMarker>(200, "The marker as it is now.")
@@ -99,6 +99,9 @@ struct TimelineParams {
 pub struct MarkerChange {
     /// The id of the newest message that the user has read. A lower id than the marker changes nothing.
     pub read: Option<String>,
+    /// The id of the newest message that a device of the user has received. It is stored only if the membership has `receipts`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delivered: Option<String>,
     /// The end of the mute, as Unix time in milliseconds; 0 or null unmutes.
     #[serde(
         default,
@@ -183,6 +186,7 @@ async fn mark(
     Path((name, topic)): Path<(String, String)>,
     Body(MarkerChange {
         read,
+        delivered,
         muted_until_ms,
         clear,
         private,
@@ -195,6 +199,7 @@ async fn mark(
         ClientId(Text::default()),
         MarkerRequest {
             read,
+            delivered,
             muted_until_ms,
             clear,
             private: text_change("private", private)?,
@@ -372,6 +377,9 @@ mod schema {
         /// The id up to which the user has cleared the chat; absent if never.
         #[cfg_attr(test, schemars(default, skip_serializing_if = "String::is_empty"))]
         cleared: String,
+        /// The id up to which the user's devices have received the chat; absent unless it exceeds the read receipt.
+        #[cfg_attr(test, schemars(default, skip_serializing_if = "String::is_empty"))]
+        delivered: String,
         /// The user's own text; absent if it is unset.
         #[cfg_attr(test, schemars(default, skip_serializing_if = "String::is_empty"))]
         private: String,

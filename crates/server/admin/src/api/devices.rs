@@ -47,9 +47,9 @@ pub(super) fn routes() -> Vec<Route> {
 
 #[derive(Serialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
-struct DeviceList {
+pub(super) struct DeviceList {
     /// Ordered by client identifier.
-    devices: Vec<Device>,
+    pub(super) devices: Vec<Device>,
     /// The `after` for the next page; null on the last page.
     next: Option<String>,
     /// Nodes that did not respond.
@@ -80,6 +80,8 @@ pub struct Device {
     pub waiting_bytes: Option<u64>,
     /// False if there are more messages than were counted.
     pub waiting_complete: Option<bool>,
+    /// Whether its persistent session has lost queued messages, which its next connection reports.
+    pub messages_lost: Option<bool>,
     /// The session is persistent, so its queued messages are in the log.
     #[serde(skip)]
     is_persistent: bool,
@@ -127,17 +129,27 @@ impl PeerQuery for UserSessionsQuery {
 async fn list(
     State(state): State<SharedState>,
     Path(name): Path<String>,
-    Query(page): Query<Page<LIMIT_MAX>>,
+    Query(query): Query<Page<LIMIT_MAX>>,
 ) -> Result<Json<DeviceList>, ApiError> {
-    let cluster = state.formed_cluster()?;
-    let limit = page.limit();
+    let limit = query.limit();
+    Ok(Json(
+        page(state.formed_cluster()?, name, query.after, limit).await,
+    ))
+}
+
+pub(super) async fn page(
+    cluster: &Cluster,
+    name: String,
+    after: Option<String>,
+    limit: usize,
+) -> DeviceList {
     // One more each, to know whether there are more.
-    let connected = clients::ClientsQuery::of_user(&name, page.after.clone(), limit + 1);
+    let connected = clients::ClientsQuery::of_user(&name, after.clone(), limit + 1);
     let owned = |partitions| UserSessionsQuery {
         user: name.clone(),
         partitions,
         limit: limit + 1,
-        after: page.after.clone(),
+        after: after.clone(),
     };
     let (connected, owned) = tokio::join!(
         peer_query::all(cluster, &connected),
@@ -165,11 +177,11 @@ async fn list(
     let counting = stream::iter(counting.collect::<Vec<_>>()).buffered(COUNTING);
     let devices: Vec<Device> = counting.collect().await;
     let last = devices.last().filter(|_| has_more);
-    Ok(Json(DeviceList {
+    DeviceList {
         next: last.map(|last| last.client.clone()),
         devices,
         missing,
-    }))
+    }
 }
 
 /// A page of the clients that have a session of a user.
@@ -231,6 +243,7 @@ impl Device {
             waiting_messages: Some(client.waiting as u64),
             waiting_bytes: Some(client.waiting_bytes),
             waiting_complete: Some(true),
+            messages_lost: Some(false),
             is_persistent: self.is_persistent,
             client: client.id,
         };
@@ -241,7 +254,8 @@ impl Device {
         if self.is_persistent {
             let within = COUNTED_WITHIN + cluster.members.idle_commit_time();
             let counting = tokio::time::timeout(within, waiting(cluster, &self.client));
-            let waiting = counting.await.ok().flatten();
+            let (waiting, has_loss) = counting.await.ok().flatten().unzip();
+            self.messages_lost = has_loss;
             self.waiting_messages = waiting.map(|waiting| waiting.messages);
             self.waiting_bytes = waiting.map(|waiting| waiting.bytes);
             self.waiting_complete = waiting.map(|waiting| waiting.is_complete);
@@ -250,10 +264,14 @@ impl Device {
     }
 }
 
-async fn waiting(cluster: &Cluster, client: &str) -> Option<WaitingMessages> {
+/// Also returns whether the session has lost messages.
+async fn waiting(cluster: &Cluster, client: &str) -> Option<(WaitingMessages, bool)> {
     let client = ClientId(Text::try_from(client).ok()?);
     let session = cluster.inspector.session(&client).await.ok()??;
-    cluster.inspector.waiting(&session).await.ok()
+    Some((
+        cluster.inspector.waiting(&session).await.ok()?,
+        session.has_loss,
+    ))
 }
 
 impl From<SessionSummary> for Session {

@@ -1,14 +1,17 @@
 //! `/explain`: whether a user may publish, subscribe or read history, and which ACL rules or memberships decide it.
 
+mod message;
+
 use axum::Json;
 use axum::extract::State;
-use magpie_access::Scope::Read;
+use magpie_access::Scope::{Backend, Read};
 use magpie_access::{Action, Effect, Policy, Subject, check_name, needs_a_rule};
 use magpie_broker::{Login, queue_group};
 use magpie_codec::{Text, TopicFilter, TopicName};
 use magpie_state::{HistoryRule, TopicMembership, VisibleHistory, any_covering};
 use serde::{Deserialize, Serialize};
 
+pub use self::message::{MessageExplanation, MessageParams};
 use super::acl;
 use super::memberships::Membership;
 use crate::error::ApiError;
@@ -19,7 +22,7 @@ use crate::state::SharedState;
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/explain", explain)
-            .scopes(&[Read])
+            .scopes(&[Read, Backend])
             .with_query()
             .doc(
                 "explainAccess",
@@ -27,6 +30,7 @@ pub(super) fn routes() -> Vec<Route> {
                  that come from a token or from the HTTP authenticator are not considered.",
             )
             .response(200, "The decision."),
+        message::route(),
     ]
 }
 

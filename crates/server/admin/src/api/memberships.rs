@@ -387,6 +387,7 @@ async fn apply(
             MembershipOutcome::Changed => report.changed += 1,
             MembershipOutcome::Unchanged => report.unchanged += 1,
             MembershipOutcome::UserLimit => {
+                state.full_users.record(&change.user);
                 refuse(
                     "the user has too many memberships: remove one, or raise cluster.user_memberships_max",
                 );

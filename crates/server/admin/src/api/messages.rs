@@ -53,6 +53,8 @@ pub struct Params {
     pub amends_upto: Option<String>,
     /// Leaves out reactions and other quiet messages, but no edit, delete or notice of an erasure.
     pub without_quiet: Option<bool>,
+    /// Leaves out an edit if the page has a newer edit of the same message.
+    pub without_superseded: Option<bool>,
     /// Only messages with a user property of this name and `property_value`, and all edits, deletes
     /// and notices of erasures.
     pub property_name: Option<String>,
@@ -70,6 +72,7 @@ async fn list(
         from,
         amends_upto,
         without_quiet,
+        without_superseded,
         property_name,
         property_value,
     }): Query<Params>,
@@ -98,6 +101,7 @@ async fn list(
         amends_upto,
         kinds: MessageKinds {
             without_quiet: without_quiet.unwrap_or(false),
+            without_superseded: without_superseded.unwrap_or(false),
             property: property_name.zip(property_value),
         },
     };

@@ -24,6 +24,10 @@ pub struct MarkerState {
     /// The id up to which the user has cleared the chat.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cleared: Option<String>,
+    /// The id up to which the user's devices have received the chat, if that exceeds the receipt.
+    /// A row of the chat list never has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delivered: Option<String>,
     /// The user's own text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub private: Option<String>,
@@ -37,6 +41,8 @@ pub struct MarkerState {
 pub struct MarkerRequest {
     /// The id up to which the user has read.
     pub read: Option<String>,
+    /// The id up to which a device has received the messages.
+    pub delivered: Option<String>,
     /// The end of the mute; 0 ends it.
     pub muted_until_ms: Option<u64>,
     /// The id up to which to hide the messages from the user.
@@ -66,7 +72,9 @@ pub(super) struct Readers {
 #[derive(Serialize)]
 pub(super) struct MemberMarker {
     pub(super) user: String,
-    read: String,
+    read: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    delivered: Option<String>,
 }
 
 impl Chats {
@@ -80,20 +88,27 @@ impl Chats {
         chat: TopicName,
         by: ClientId,
         request: MarkerRequest,
-        hurry: Option<Hurry>,
+        mut hurry: Option<Hurry>,
     ) -> Result<MarkerState, Failure> {
         self.require_chats()?;
         let partition = self.cluster.partition_of(&chat);
         let has_private = request.private != TextChange::Keep;
         let read = self.committed(request.read, partition, "read").await?;
         let clear = self.committed(request.clear, partition, "clear").await?;
+        let delivered = self
+            .committed(request.delivered, partition, "delivered")
+            .await?;
         let muted_until_ms = request.muted_until_ms;
         let memberships = &self.cluster.memberships;
         let mut marked = None;
-        // Only this part can be refused to a member, and then the request has changed nothing.
+        // Only the first two parts can be refused to a member.
+        if let Some(upto) = delivered {
+            let marking = memberships.mark_delivered(&user, &chat, upto, hurry.take());
+            marked = marking.await.map_err(failure)?;
+        }
         if has_private {
             let setting = memberships.set_private(&user, &chat, &by, request.private);
-            marked = setting.await.map_err(private_failure)?;
+            marked = setting.await.map_err(failure)?;
         }
         if read.is_some() || muted_until_ms.is_some() {
             let mark = MarkerChange {
@@ -105,8 +120,8 @@ impl Chats {
                 is_updated: false,
             };
             marked = memberships.mark(mark, hurry).await.map_err(unavailable)?;
-        } else if clear.is_none() && !has_private {
-            let error = "the request needs read, muted_until_ms, clear or private";
+        } else if clear.is_none() && delivered.is_none() && !has_private {
+            let error = "the request needs read, delivered, muted_until_ms, clear or private";
             return Err(Failure::new(Code::BadRequest, error));
         }
         if let Some(upto) = clear {
@@ -114,8 +129,10 @@ impl Chats {
             marked = clearing.await.map_err(unavailable)?;
         }
         let (membership, index) = marked.ok_or_else(no_member)?;
+        let delivered = membership.marker.delivered_upto();
         Ok(MarkerState {
             index,
+            delivered: delivered.map(|it| self.history.id(partition, it)),
             ..self.marked(&membership, partition)
         })
     }
@@ -158,6 +175,7 @@ impl Chats {
         user: &Text,
         chat: &TopicName,
         after: &str,
+        with_delivered: bool,
     ) -> Result<Readers, Failure> {
         self.require_chats()?;
         let own = self
@@ -177,12 +195,19 @@ impl Chats {
             .await;
         let members = members.map_err(unavailable)?;
         // A join counts as read for the member's own list, but not as a receipt.
-        let showing = members
-            .iter()
-            .filter(|it| it.options.receipts && it.read_receipt() > Position::START);
-        let readers = showing.map(|it| MemberMarker {
-            user: it.user.to_string(),
-            read: self.history.id(partition, it.read_receipt()),
+        let id = |it| self.history.id(partition, it);
+        let showing = members.iter().filter(|it| it.options.receipts);
+        let readers = showing.filter_map(|it| {
+            let read = Some(it.read_receipt()).filter(|it| *it > Position::START);
+            let delivered = it
+                .marker
+                .delivered_upto()
+                .or_else(|| read.filter(|_| with_delivered));
+            (read.is_some() || (with_delivered && delivered.is_some())).then(|| MemberMarker {
+                user: it.user.to_string(),
+                read: read.map(id),
+                delivered: delivered.map(id),
+            })
         });
         let last = members.get(READERS_MAX as usize - 1);
         Ok(Readers {
@@ -211,6 +236,7 @@ impl Chats {
                 .marker
                 .cleared_upto()
                 .map(|it| self.history.id(partition, it)),
+            delivered: None,
             private: membership.texts.private.as_ref().map(String::from),
             index: None,
         }
@@ -231,8 +257,8 @@ pub(crate) fn require_receipts(receipts: Option<bool>) -> Result<(), Failure> {
         .ok_or_else(lacking)
 }
 
-/// A refusal for lack of memory or disk space is a known outcome, so it must not close the connection.
-fn private_failure(error: Error) -> Failure {
+/// A refusal is a known outcome, so it must not close the connection.
+fn failure(error: Error) -> Failure {
     let error = match error {
         Error::Full(Error::NO_MEMORY) => {
             "the nodes have no memory for a longer private text: retry later"
@@ -240,6 +266,7 @@ fn private_failure(error: Error) -> Failure {
         Error::Full(Error::NO_DISK) => {
             "the nodes have no disk space for a longer private text: retry later"
         }
+        Error::TooNew(unmet) => return Failure::new(Code::NotEnabled, unmet.to_string()),
         _ => return unavailable(error),
     };
     Failure::new(Code::RateLimited, error)

@@ -56,6 +56,7 @@ enum Wanted {
         user: Text,
         chat: TopicName,
         after: String,
+        with_delivered: bool,
     },
     Watch(TopicName),
     Unwatch(TopicName),
@@ -123,8 +124,12 @@ impl ChatRequest {
                 user,
                 chat: topic_name(chat)?,
                 after: after.unwrap_or_default(),
+                with_delivered: take(fields, "with_delivered", "true or false")? == Some(true),
             };
-            (read(wanted), "a request for readers has after")
+            (
+                read(wanted),
+                "a request for readers has after and with_delivered",
+            )
         } else if let Some(is_on) = take(fields, "watch", "true or false")? {
             let wanted = if is_on {
                 Wanted::Watch
@@ -151,6 +156,7 @@ impl ChatRequest {
             let unmutes = fields.get("muted_until_ms").is_some_and(Value::is_null);
             let mark = MarkerRequest {
                 read: take(fields, "read", "a message id")?,
+                delivered: take(fields, "delivered", "a message id")?,
                 muted_until_ms: take(fields, "muted_until_ms", "a time in Unix milliseconds")?
                     .or_else(|| unmutes.then_some(0)),
                 clear: take(fields, "clear", "a message id")?,
@@ -158,7 +164,7 @@ impl ChatRequest {
             };
             (
                 Self::Mark(topic_name(chat)?, mark),
-                "a request to $chats/TOPIC has read, muted_until_ms, clear and private, or one of readers, watch and typing",
+                "a request to $chats/TOPIC has read, delivered, muted_until_ms, clear and private, or one of readers, watch and typing",
             )
         };
         refuse_unknown(fields, known)?;
@@ -224,6 +230,16 @@ impl ChatRead {
         }
     }
 
+    /// Its label in `magpie_history_request_duration_seconds`, if it reads anything.
+    pub(crate) const fn kind(&self) -> Option<&'static str> {
+        match self.wanted {
+            Wanted::Chats { .. } => Some("chats"),
+            Wanted::Timeline { .. } => Some("timeline"),
+            Wanted::Readers { .. } | Wanted::Watch(_) => Some("members"),
+            Wanted::Unwatch(_) | Wanted::Typing { .. } => None,
+        }
+    }
+
     /// How many requests it counts as against the rate limit.
     pub(crate) fn cost(&self) -> u64 {
         self.topics().len().div_ceil(CHATS_PER_REQUEST).max(1) as u64
@@ -286,8 +302,14 @@ impl ChatRead {
                 chats.cluster.memberships.notices.send_typing(user, chat);
                 envelope.done(chat)
             }
-            Wanted::Readers { user, chat, after } => {
-                envelope.readers(chats.readers(user, chat, after).await?, bytes_preferred)
+            Wanted::Readers {
+                user,
+                chat,
+                after,
+                with_delivered,
+            } => {
+                let readers = chats.readers(user, chat, after, *with_delivered).await?;
+                envelope.readers(readers, bytes_preferred)
             }
         };
         Ok((require_fit(json, bytes_max)?, notices))

@@ -55,6 +55,7 @@ struct Queued {
     marks: u64,
     /// The size of the request's message.
     bytes: usize,
+    arrived: Instant,
 }
 
 struct Running {
@@ -77,6 +78,13 @@ impl Read {
         match self {
             Self::History(it) => it.cost(),
             Self::Chats(it) => it.cost(),
+        }
+    }
+
+    const fn kind(&self) -> Option<&'static str> {
+        match self {
+            Self::History(it) => Some(it.kind()),
+            Self::Chats(it) => it.kind(),
         }
     }
 
@@ -197,6 +205,7 @@ impl HistoryRequests {
                     after: client.session.barrier(),
                     marks: self.marks.begun(),
                     bytes: outgoing.message.bytes(),
+                    arrived: now,
                 }));
                 true
             }
@@ -283,6 +292,10 @@ impl HistoryRequests {
                 Ok(payload)
             });
             client.send_answer(&first.reply, answer);
+            if let Some(kind) = first.request.kind() {
+                let durations = magpie_metrics::HISTORY_REQUEST_DURATION_SECONDS.with(kind);
+                durations.record(first.arrived.elapsed());
+            }
         }
         true
     }

@@ -107,7 +107,7 @@ impl Reader {
             .map_err(unavailable)
     }
 
-    async fn read(
+    pub(crate) async fn read(
         &self,
         partition: PartitionId,
         selections: &[HistorySelection],

@@ -3,7 +3,7 @@
 //! A [`Search`] decides which entries the reader may see. A [`Draft`] collects them, together with
 //! what a chat list needs to know about the entries that it leaves out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use magpie_codec::TopicFilter;
@@ -35,6 +35,8 @@ pub(super) struct Reader {
     pub(super) rules: Vec<RuleSeries>,
     /// Holes up to this position await a backup.
     pub(super) awaited: u64,
+    /// The pending erasures, if a selection asks about them.
+    pub(super) erasures: Option<magpie_state::Erasures>,
     pub(super) upto: u64,
     pub(super) later: Later,
     pub(super) earlier: Earlier,
@@ -67,6 +69,7 @@ impl Reader {
             completeness,
             last: wanted.after.clone(),
             edited: BTreeMap::new(),
+            superseded: BTreeSet::new(),
             visits: 0,
             failure: None,
         };
@@ -75,6 +78,10 @@ impl Reader {
         if let Some(error) = draft.failure.take() {
             return Err(error);
         }
+        // A rewrite may already have dropped the entry.
+        draft.page.is_erased |= self.erasures.as_ref().is_some_and(|it| {
+            it.hides_original(wanted.filter.as_bytes(), &[], Position(wanted.upto))
+        });
         let expected = Span {
             above: span.above.max(self.awaited),
             ..span
@@ -132,7 +139,7 @@ impl<'a> Search<'a> {
             return Err(Error::Incomplete);
         }
         let kinds = MessageKinds::of(wanted);
-        let is_by_kind = wanted.skips_ordinary || kinds.is_filter();
+        let is_by_kind = wanted.skips_ordinary || kinds.is_filter() || kinds.without_superseded;
         let visits_max = if wanted.is_for_chats || wanted.wants_outline {
             wanted.limit.min(HISTORY_LIMIT_MAX) + CHAT_SKIPS_MAX.get()
         } else if is_by_kind {
@@ -247,6 +254,8 @@ struct Draft<'a> {
     /// Whether the newest edit of each message mentions the user. A count meets it before its
     /// original.
     edited: BTreeMap<u64, Option<bool>>,
+    /// The originals of this page's edits, if their older edits are left out.
+    superseded: BTreeSet<Position>,
     visits: u32,
     /// The error that has ended the search.
     failure: Option<Error>,
@@ -263,6 +272,10 @@ impl Draft<'_> {
                 self.page.quiet_ms = found.time_ms;
             }
             return ControlFlow::Break(cursor_at(found));
+        }
+        if search.wanted.wants_erased && found.entry().is_none() {
+            let expires_ms = archived_of(found.despite_erasure()).expires_ms();
+            self.page.is_erased |= !search.now.has_passed(expires_ms);
         }
         self.visits += 1;
         if search.wanted.only_sender.is_some() || search.is_by_kind {
@@ -335,6 +348,10 @@ impl Draft<'_> {
             return ControlFlow::Continue(());
         }
         if is_kept && self.search.kinds.admits_archived(&message) {
+            let original = message.edits().filter(|_| wanted.without_superseded);
+            if original.is_some_and(|it| !self.superseded.insert(it)) {
+                return ControlFlow::Continue(());
+            }
             return self.add(found, entry);
         }
         if !is_kept && !message.is_qos0() {

@@ -58,6 +58,8 @@ pub struct HistorySelection {
     pub wants_outline: bool,
     /// Only finds a [`quiet`](HistoryPage::quiet) message, also one that is erased but still on disk.
     pub only_quiet: bool,
+    /// Also finds out whether the message at `upto` [is erased](HistoryPage::is_erased).
+    pub wants_erased: bool,
 }
 
 /// A selected message without its content. With 0 `bytes`, it is the entry at which a search has stopped.
@@ -94,6 +96,8 @@ pub struct HistoryPage {
     pub latest: Option<Position>,
     /// The page has ended at history that is still to be restored from a backup.
     pub is_awaited: bool,
+    /// A pending erasure hides the message that the selection [asks about](HistorySelection::wants_erased).
+    pub is_erased: bool,
     /// In place of `messages`, [on request](HistorySelection::wants_outline).
     pub outline: Vec<HistoryOutline>,
 }
@@ -124,6 +128,7 @@ impl HistorySelection {
             kinds: MessageKinds::default(),
             wants_outline: false,
             only_quiet: false,
+            wants_erased: false,
         }
     }
 
@@ -163,6 +168,8 @@ impl HistorySelection {
             skips_ordinary: self.skips_ordinary,
             wants_outline: self.wants_outline,
             only_quiet: self.only_quiet,
+            wants_erased: self.wants_erased,
+            without_superseded: self.kinds.without_superseded,
             without_quiet: self.kinds.without_quiet,
             property_name: self.kinds.property.as_ref().map(|it| it.0.clone()),
             property_value: self.kinds.property.as_ref().map(|it| it.1.clone()),
@@ -203,6 +210,7 @@ pub(super) fn decode(
         quiet: (page.quiet > 0).then_some((Position(page.quiet), page.quiet_ms)),
         latest: (page.latest > 0).then_some(Position(page.latest)),
         is_awaited: page.is_awaited,
+        is_erased: page.is_erased,
         ranges: page.ranges.iter().map(HistoryRange::decode).collect(),
         complete_from_ms: page.complete_from_ms,
         outline: page.outline,

@@ -34,6 +34,11 @@ impl Requirement {
         version: Version::BATCH_WAITS,
         feature: "a sink with batch_wait_ms",
     };
+    /// Its record is a partition's, so its proposer checks this.
+    pub const DELIVERED_MARKERS: Self = Self {
+        version: Version::DELIVERED_MARKERS,
+        feature: "the marker delivered",
+    };
 }
 
 impl ControlCommand {

@@ -157,11 +157,14 @@ impl MembershipHandler<'_> {
                 chat,
                 read,
                 muted_until_ms,
-            } => match self.mark(position, &user, chat.as_str(), read, muted_until_ms) {
-                Some(true) => {}
-                Some(false) => outcome.duplicates.push(ordinal),
-                None => outcome.refused.push(ordinal),
-            },
+            } => {
+                let result = self.mark(position, &user, chat.as_str(), read, muted_until_ms);
+                report(result.ok_or(Rejection::NoMember), ordinal, outcome);
+            }
+            TopicMembershipRecord::Delivered { user, chat, upto } => {
+                let result = self.deliver(&user, chat.as_str(), upto);
+                report(result.ok_or(Rejection::NoMember), ordinal, outcome);
+            }
             TopicMembershipRecord::Clear { user, chat, upto } => {
                 self.clear(position, &user, chat.as_str(), upto, outcome);
             }

@@ -55,6 +55,9 @@ pub struct Marker {
     pub(crate) stored_receipt: Option<Position>,
     /// The user has cleared the chat up to this position, or it is [`Position::START`].
     pub cleared: Position,
+    /// The user's devices have received the messages up to this position. It is
+    /// [`Position::START`] unless it exceeds the receipt, and its change keeps `changed_at`.
+    pub(crate) delivered: Position,
 }
 
 /// The options of a topic membership.
@@ -246,6 +249,16 @@ pub enum TopicMembershipRecord {
         /// Whether the removal begins, or else has ended.
         is_pending: bool,
     },
+    /// Raises the [delivery receipt](TopicMembership::delivery_receipt) of a membership with the
+    /// option `receipts`. It has the outcomes of a [`Mark`](Self::Mark).
+    Delivered {
+        /// The user name.
+        user: Text,
+        /// The membership's filter.
+        chat: TopicFilter,
+        /// The last position that a device has received.
+        upto: Position,
+    },
 }
 
 layout! { struct MembershipChange { user, filter, options } }
@@ -265,6 +278,7 @@ layout! {
             since MEMBERSHIP_TEXTS with (request),
         11 => Private { user, chat, text } since MEMBERSHIP_TEXTS,
         12 => Close { filter, upto, is_pending } since GROUP_CLOSING,
+        13 => Delivered { user, chat, upto } since DELIVERED_MARKERS,
     }
     except {
         Change { change, start, based_on, limits, registered } since MEMBERSHIPS with (
@@ -292,6 +306,8 @@ const HAS_CLEARED: u8 = 32;
 const HAS_DATA: u8 = 64;
 /// The text `private` follows.
 const HAS_PRIVATE: u8 = 128;
+/// This one is in the byte of the option `history`: the delivered position follows.
+const HAS_DELIVERED: u8 = 128;
 
 impl Wire for TopicMembershipRecord {
     fn put(&self, out: &mut impl BufMut) {
@@ -361,6 +377,12 @@ impl TopicMembership {
         self.marker.read_receipt(self.options)
     }
 
+    /// The highest position that the user has marked as delivered or read while it had the option
+    /// `receipts`. It is [`Position::START`] if there is none.
+    pub fn delivery_receipt(&self) -> Position {
+        self.read_receipt().max(self.marker.delivered)
+    }
+
     /// The position at which the user has joined this chat.
     pub fn joined(&self) -> Position {
         Marker::default().read_since(&self.start)
@@ -419,6 +441,21 @@ impl Marker {
     /// Sets the [receipt](TopicMembership::receipt). Call it after `read` or the options change.
     pub fn set_receipt(&mut self, receipt: Position, options: MembershipOptions) {
         self.stored_receipt = (receipt != self.implied_receipt(options)).then_some(receipt);
+        if self.delivered <= receipt {
+            self.delivered = Position::START;
+        }
+    }
+
+    /// Raises the [delivery receipt](TopicMembership::delivery_receipt).
+    pub fn deliver(&mut self, upto: Position, options: MembershipOptions) {
+        if upto > self.read_receipt(options) {
+            self.delivered = self.delivered.max(upto);
+        }
+    }
+
+    /// The delivered position, if it exceeds the receipt.
+    pub fn delivered_upto(self) -> Option<Position> {
+        (self.delivered > Position::START).then_some(self.delivered)
     }
 
     const fn implied_receipt(self, options: MembershipOptions) -> Position {
@@ -466,6 +503,7 @@ pub(crate) fn put_terms(
             | (u8::from(marker.cleared_upto().is_some()) * HAS_CLEARED)
             | (u8::from(texts.data.is_some()) * HAS_DATA)
             | (u8::from(texts.private.is_some()) * HAS_PRIVATE),
+        marker.delivered_upto().map_or(0, |_| HAS_DELIVERED),
         out,
     );
     start.put(out);
@@ -479,13 +517,14 @@ pub(crate) fn put_terms(
     put_some(out, marker.stored_receipt.as_ref());
     put_some(out, marker.cleared_upto().as_ref());
     texts.iter().for_each(|it| it.put(out));
+    put_some(out, marker.delivered_upto().as_ref());
 }
 
 pub(crate) fn read_terms(
     buf: &mut Bytes,
 ) -> Result<(MembershipOptions, MembershipStart, Marker, MembershipTexts), DecodeError> {
     let known = HAS_MARKER | HAS_CHANGE | HAS_RECEIPT | HAS_CLEARED | HAS_DATA | HAS_PRIVATE;
-    let (options, flags) = MembershipOptions::decode(buf, known)?;
+    let (options, flags, history_flags) = MembershipOptions::decode(buf, known, HAS_DELIVERED)?;
     let start = read(buf, "membership start")?;
     let mut marker = Marker::default();
     if flags & HAS_MARKER != 0 {
@@ -502,38 +541,46 @@ pub(crate) fn read_terms(
         data: read_if(flags & HAS_DATA != 0, buf, "data")?,
         private: read_if(flags & HAS_PRIVATE != 0, buf, "private")?,
     };
+    if history_flags != 0 {
+        marker.delivered = read_position(buf)?;
+    }
     Ok((options, start, marker, texts))
 }
 
 impl MembershipOptions {
-    fn encode(self, other_flags: u8, out: &mut impl BufMut) {
+    fn encode(self, other_flags: u8, history_flags: u8, out: &mut impl BufMut) {
         let flags =
             (u8::from(self.may_publish) * MAY_PUBLISH) | (u8::from(self.receipts) * RECEIPTS);
-        out.put_slice(&[self.qos as u8, flags | other_flags, self.history as u8]);
+        out.put_slice(&[
+            self.qos as u8,
+            flags | other_flags,
+            self.history as u8 | history_flags,
+        ]);
     }
 
-    /// Also returns the flags.
-    fn decode(buf: &mut Bytes, other_flags: u8) -> Result<(Self, u8), DecodeError> {
+    /// Also returns both kinds of flags.
+    fn decode(buf: &mut Bytes, other_flags: u8, history_flags: u8) -> Decoded<(Self, u8, u8)> {
         const WHAT: &str = "membership options";
         let qos = read(buf, WHAT)?;
         let flags = read_flags(buf, WHAT, MAY_PUBLISH | RECEIPTS | other_flags)?;
+        let history = read_u8(buf, WHAT)?;
         let options = Self {
             qos,
             may_publish: flags & MAY_PUBLISH != 0,
             receipts: flags & RECEIPTS != 0,
-            history: VisibleHistory::from_u8(read_u8(buf, WHAT)?)
+            history: VisibleHistory::from_u8(history & !history_flags)
                 .ok_or(DecodeError::new(WHAT, "unknown history"))?,
         };
-        Ok((options, flags))
+        Ok((options, flags, history & history_flags))
     }
 }
 
 impl Wire for MembershipOptions {
     fn put(&self, out: &mut impl BufMut) {
-        self.encode(0, out);
+        self.encode(0, 0, out);
     }
 
     fn read(buf: &mut Bytes, _: &'static str) -> Decoded<Self> {
-        Ok(Self::decode(buf, 0)?.0)
+        Ok(Self::decode(buf, 0, 0)?.0)
     }
 }

@@ -59,6 +59,9 @@ impl Line {
         if membership.read_receipt() != implied {
             line["receipt"] = id(membership.read_receipt());
         }
+        if let Some(delivered) = marker.delivered_upto() {
+            line["delivered"] = id(delivered);
+        }
         if marker.muted_until_ms > 0 {
             line["muted_until_ms"] = json!(marker.muted_until_ms);
         }

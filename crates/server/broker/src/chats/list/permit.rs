@@ -14,7 +14,7 @@ pub(in crate::chats) struct Permit {
 }
 
 /// The HTTP API applies the cluster's rules as to a client of the user without a client id.
-pub(super) fn subject_of(policy: &Policy, user: &Text) -> Subject {
+pub(in crate::chats) fn subject_of(policy: &Policy, user: &Text) -> Subject {
     Subject {
         is_superuser: policy.user(user).is_some_and(|it| it.is_superuser),
         ..Subject::user(user.clone(), Text::default())

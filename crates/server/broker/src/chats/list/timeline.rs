@@ -123,7 +123,7 @@ impl Chats {
                 is_newest_first: true,
                 kinds: MessageKinds {
                     without_quiet: query.without_quiet,
-                    property: None,
+                    ..MessageKinds::default()
                 },
                 ..self.history.select(&topic, windows, 1).ok()?
             };

@@ -1,12 +1,12 @@
 //! The members of one watched chat that show receipts, and the notices of their changes. It does no I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_cluster::{ActivityKind, ChatActivity, Cluster};
 use magpie_codec::{IdScheme, Message, MessageId, Text, TopicName};
-use magpie_state::{PartitionId, Position, TopicMembership};
+use magpie_state::{PartitionId, Position, TopicMembership, VisibleHistory};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::broadcast;
@@ -21,6 +21,8 @@ pub(super) const MEMBERS_MAX: u32 = 1000;
 /// The most notices a second, apart from typing, which has a rate of its own and is dropped beyond it.
 const NOTICES_PER_S: u64 = 200;
 const TYPING_PER_S: u64 = 20;
+/// The notices of `delivered` have their own rate too. Beyond it, they wait, and only a member's newest is sent.
+const DELIVERED_PER_S: u64 = 100;
 /// One member's part of those rates. Its further markers are deferred.
 const MEMBER_MARKERS_PER_S: u64 = 20;
 const MEMBER_TYPING_PER_S: u64 = 5;
@@ -52,6 +54,9 @@ pub(super) struct Roster {
     watchers: broadcast::Sender<Batch>,
     rate: TokenBucket,
     typing_rate: TokenBucket,
+    delivered_rate: TokenBucket,
+    /// The members whose `delivered` awaits its notice.
+    untold: BTreeSet<Text>,
     typists: MemberRate,
     readers: MemberRate,
     /// The newest marker of each member that has exceeded its rate.
@@ -64,8 +69,12 @@ pub(super) struct Roster {
 #[derive(Clone, Copy)]
 struct Member {
     joined: Position,
+    /// Whether it may read the messages before its join.
+    has_all_history: bool,
     /// [`Position::START`] before the first marker.
     read: Position,
+    /// It counts only while it exceeds `read`.
+    delivered: Position,
     online: Option<bool>,
 }
 
@@ -85,6 +94,8 @@ impl Roster {
             watchers: broadcast::Sender::new(BATCHES_MAX),
             rate: TokenBucket::new(NOTICES_PER_S, now.into_std()),
             typing_rate: TokenBucket::new(TYPING_PER_S, now.into_std()),
+            delivered_rate: TokenBucket::new(DELIVERED_PER_S, now.into_std()),
+            untold: BTreeSet::new(),
             typists: MemberRate::new(MEMBER_TYPING_PER_S, now),
             readers: MemberRate::new(MEMBER_MARKERS_PER_S, now),
             deferred: BTreeMap::new(),
@@ -140,7 +151,14 @@ impl Roster {
                 }
                 (ActivityKind::Membership, _) => is_outdated |= is_covered,
                 // It has overtaken the read that finds its member.
-                (ActivityKind::Read(_), None) if is_covered => is_outdated = true,
+                (ActivityKind::Read(_) | ActivityKind::Delivered(_), None) if is_covered => {
+                    is_outdated = true
+                }
+                (ActivityKind::Delivered(upto), Some(member)) if upto > member.delivered => {
+                    member.delivered = upto;
+                    self.untold.insert(user);
+                }
+                (ActivityKind::Delivered(_), _) => {}
                 (ActivityKind::Read(read), Some(member)) if read <= member.read => {}
                 (ActivityKind::Read(read), _) if !self.readers.admit(&user, now) => {
                     let newest = self.deferred.entry(user).or_default();
@@ -187,14 +205,26 @@ impl Roster {
             let (user, known) = (membership.user.compact(), before.remove(&membership.user));
             let mut member = Member {
                 joined: membership.joined(),
+                has_all_history: membership.options.history == VisibleHistory::All,
                 read: membership.read_receipt(),
+                delivered: membership.delivery_receipt(),
                 online: known.map_or_else(|| *online.get(&user)?, |it| it.online),
             };
             magpie_failpoint::case!(
                 "a watch has missed a marker",
                 known.is_some_and(|it| it.read < member.read)
             );
-            match known.filter(|it| it.joined == member.joined) {
+            let known = known.filter(|it| {
+                (it.joined, it.has_all_history) == (member.joined, member.has_all_history)
+            });
+            match known {
+                Some(known) if known.delivered >= member.delivered => {
+                    member.delivered = known.delivered
+                }
+                Some(_) => drop(self.untold.insert(user.clone())),
+                None => {}
+            }
+            match known {
                 // A leave has moved the last name beyond this member, which may have joined long ago.
                 None if last_before.as_ref().is_some_and(|last| user > *last) => {}
                 None => changes.push(("member_joined", user.clone(), self.describe(&member))),
@@ -229,6 +259,12 @@ impl Roster {
     fn describe(&self, member: &Member) -> Value {
         let read = (member.read > Position::START).then(|| self.id(member.read));
         let mut row = json!({"joined": self.id(member.joined), "read": read});
+        if member.delivered > member.read {
+            row["delivered"] = self.id(member.delivered).into();
+        }
+        if member.has_all_history {
+            row["all_history"] = true.into();
+        }
         if self.shows_presence {
             row["online"] = json!(member.online);
         }
@@ -239,15 +275,33 @@ impl Roster {
         MessageId::new(self.partition.0, position.0, self.scheme).to_string()
     }
 
+    /// Adds the waiting notices of `delivered` that their rate allows. Each poll of presence continues with the others.
+    fn add_deliveries(&mut self, changes: &mut Vec<Change>, now: Instant) {
+        while let Some(user) = self.untold.pop_first() {
+            let member = self.members.get(&user).filter(|it| it.delivered > it.read);
+            let Some(delivered) = member.map(|it| it.delivered) else {
+                continue;
+            };
+            if !self.delivered_rate.try_take(1, now.into_std()) {
+                self.untold.insert(user);
+                break;
+            }
+            changes.push((
+                "member_delivered",
+                user,
+                json!({"delivered": self.id(delivered)}),
+            ));
+        }
+    }
+
     /// Beyond the chat's rate, it ends the watches instead. Their clients then get one list of members.
-    fn send(&mut self, changes: Vec<Change>) {
+    fn send(&mut self, mut changes: Vec<Change>) {
+        let count = changes.iter().filter(|it| it.0 != "typing").count();
+        let now = Instant::now();
+        self.add_deliveries(&mut changes, now);
         if changes.is_empty() || !self.is_watched() {
             return;
         }
-        let (count, now) = (
-            changes.iter().filter(|it| it.0 != "typing").count(),
-            Instant::now(),
-        );
         if !self.rate.try_take(count as u64, now.into_std()) {
             self.paused_until = now + PAUSE;
             return self.end_watches();

@@ -1,5 +1,7 @@
 //! One page of a topic's history: backwards from the newest message or an id, or forwards from an id or a time.
 
+use std::collections::BTreeMap;
+
 use magpie_cluster::{HistoryPage, HistorySelection, HistoryWindow, MessageKinds};
 use magpie_codec::{ERASED_PROPERTY, Message, TopicName};
 use magpie_state::{PartitionId, Position};
@@ -135,12 +137,26 @@ impl Reader {
         selection.skips_ordinary = amended.is_some();
         selection.kinds = query.kinds.clone();
         selection.is_newest_first = query.after.is_none() && query.from.is_none();
+        // A replica that reads forwards meets an edit before its successor.
+        selection.kinds.without_superseded &= selection.is_newest_first;
         if query.before.is_none() {
             let filters = [selection.filter.clone()];
             self.cluster.qos0.settle_history(filters).await;
         }
         let pages = self.read(partition, std::slice::from_ref(&selection)).await;
-        let page = pages?.pop().unwrap_or_default();
+        let mut page = pages?.pop().unwrap_or_default();
+        if query.kinds.without_superseded && !selection.is_newest_first {
+            let edits = page
+                .messages
+                .iter()
+                .filter_map(|it| Some((it.message.edits()?, it.position)));
+            let newest: BTreeMap<_, _> = edits.collect();
+            page.messages.retain(|it| {
+                it.message
+                    .edits()
+                    .is_none_or(|of| newest[&of] == it.position)
+            });
+        }
         let (floor, floor_ms) = page.floor.ok_or_else(Failure::no_history)?;
         let begins_below = match selection.is_newest_first {
             true => selection.upto < floor,

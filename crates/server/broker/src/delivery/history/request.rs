@@ -86,7 +86,7 @@ impl Request {
             ),
             _ => (
                 page(topic, &mut fields)?,
-                "a request to $history/TOPIC has limit, before, after, from, amends_upto, without_quiet and property",
+                "a request to $history/TOPIC has limit, before, after, from, amends_upto, without_quiet, without_superseded and property",
             ),
         };
         refuse_unknown(&fields, known)?;
@@ -100,6 +100,14 @@ impl Request {
             Wanted::List { topics, .. } => (&[][..], &topics[..]),
         };
         plain.iter().chain(listed.iter().map(|it| &it.topic))
+    }
+
+    /// Its label in `magpie_history_request_duration_seconds`.
+    pub(crate) const fn kind(&self) -> &'static str {
+        match self.wanted {
+            Wanted::Page(..) => "page",
+            Wanted::List { .. } => "counts",
+        }
     }
 
     /// How many requests it counts as against the rate limit.
@@ -221,6 +229,7 @@ fn page(topic: &str, fields: &mut Map<String, Value>) -> Result<Wanted, Failure>
         amends_upto: take(fields, "amends_upto", "a message id")?,
         kinds: MessageKinds {
             without_quiet: take(fields, "without_quiet", "true or false")?.unwrap_or(false),
+            without_superseded: take(fields, "without_superseded", "true or false")? == Some(true),
             property: take(
                 fields,
                 "property",

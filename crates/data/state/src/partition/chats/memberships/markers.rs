@@ -1,4 +1,4 @@
-//! Read markers and mutes. They change no subscription, so they go to no other partition and need no confirmation.
+//! Markers and mutes. They change no subscription, so they go to no other partition and need no confirmation.
 
 use magpie_codec::TopicFilter;
 
@@ -92,6 +92,22 @@ impl MembershipHandler<'_> {
         let is_changed = *marker != before;
         if is_changed {
             self.put_membership(at, user, chat, terms);
+        }
+        Some(is_changed)
+    }
+
+    /// As [`mark`](Self::mark), for the marker `delivered`. No row of a chat list shows that marker,
+    /// so the membership does not count as changed.
+    pub(super) fn deliver(&mut self, user: &str, chat: &str, upto: Position) -> Option<bool> {
+        let users = &mut self.table.users;
+        let mut terms = users.get(user)?.get(chat)?.terms();
+        let before = terms.marker;
+        if terms.options.receipts {
+            terms.marker.deliver(upto, terms.options);
+        }
+        let is_changed = terms.marker != before;
+        if is_changed {
+            users.put(user, chat, &terms, true, Some(self.changed));
         }
         Some(is_changed)
     }

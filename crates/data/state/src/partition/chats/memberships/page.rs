@@ -3,7 +3,7 @@
 //! ```text
 //! page  = (length filter length terms)+
 //! terms = flags at_ms count (partition position)* read [muted_until_ms] [changed_at] [more]
-//! more  = more_flags [receipt] [cleared] [length data] [length private]
+//! more  = more_flags [receipt] [cleared] [length data] [length private] [delivered]
 //! ```
 //!
 //! All numbers but `flags` are in LEB128.
@@ -33,6 +33,8 @@ const HAS_CLEARED: u64 = 2;
 // Since data format 8.
 const HAS_DATA: u64 = 4;
 const HAS_PRIVATE: u64 = 8;
+// Since data format 10.
+const HAS_DELIVERED: u64 = 16;
 
 type Start = (PartitionId, Position);
 
@@ -227,7 +229,8 @@ impl Terms {
         let more_flags = marker.stored_receipt.map_or(0, |_| HAS_RECEIPT)
             | cleared.map_or(0, |_| HAS_CLEARED)
             | texts.data.as_ref().map_or(0, |_| HAS_DATA)
-            | texts.private.as_ref().map_or(0, |_| HAS_PRIVATE);
+            | texts.private.as_ref().map_or(0, |_| HAS_PRIVATE)
+            | marker.delivered_upto().map_or(0, |_| HAS_DELIVERED);
         if more_flags != 0 {
             put_number(&mut out, more_flags);
         }
@@ -236,6 +239,9 @@ impl Terms {
         }
         for text in texts.iter() {
             put_slice(&mut out, text.as_str().as_bytes());
+        }
+        if let Some(delivered) = marker.delivered_upto() {
+            put_number(&mut out, delivered.0);
         }
         out
     }
@@ -272,7 +278,7 @@ impl Terms {
         };
         let mut texts = MembershipTexts::default();
         if !rest.is_empty() {
-            let known = 1..=(HAS_RECEIPT | HAS_CLEARED | HAS_DATA | HAS_PRIVATE);
+            let known = 1..=(HAS_RECEIPT | HAS_CLEARED | HAS_DATA | HAS_PRIVATE | HAS_DELIVERED);
             let more_flags = take_number(rest).filter(|it| known.contains(it))?;
             if more_flags & HAS_RECEIPT != 0 {
                 marker.stored_receipt = Some(Position(take_number(rest)?));
@@ -285,6 +291,9 @@ impl Terms {
             }
             if more_flags & HAS_PRIVATE != 0 {
                 texts.private = Some(OpaqueText::from_bytes(take_slice(rest)?)?);
+            }
+            if more_flags & HAS_DELIVERED != 0 {
+                marker.delivered = Position(take_number(rest)?);
             }
         }
         let start = MembershipStart {
