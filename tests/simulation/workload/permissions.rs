@@ -5,6 +5,7 @@ mod chats;
 mod clearing;
 pub(super) mod history;
 mod lists;
+mod support;
 mod wills;
 
 use std::time::Duration;
@@ -56,6 +57,9 @@ pub(super) async fn observe(world: &World, downtime: Duration) -> Result<(), Vio
             .await
             .map_err(violates("a client changes no message before its history"))?;
         Box::pin(lists::observe(world)).await?;
+        Box::pin(support::explain(world)).await.map_err(violates(
+            "each finding is true, and a missing message has one",
+        ))?;
         count("permissions: chats are checked");
     }
     wills::revoke(world, downtime)
