@@ -6,6 +6,7 @@ import type { Cache } from './cache.js';
 import type { Status } from './client.js';
 import { type Copy, type Need, PAGE } from './copy.js';
 import type { Cursors } from './cursors.js';
+import { type Draft, Drafts } from './drafts.js';
 import { ChatError } from './errors.js';
 import { isFilter, matches } from './filter.js';
 import { byteLength, type Link, type Publication, type Receiver } from './link.js';
@@ -90,6 +91,11 @@ export interface Chat {
    * which the broker allows for 16 chats.
    */
   readonly members: State<readonly Member[]>;
+  /**
+   * At most one unfinished text of each sender, such as the answer that a bot streams. It ends with
+   * its final message, or 10 s after its last change.
+   */
+  readonly drafts: State<readonly Draft[]>;
   readonly status: State<ChatStatus>;
   send(payload: Payload, options?: SendOptions): Promise<Sending>;
   /** `mentions` replaces those of the message. Without it, the original's apply. */
@@ -104,6 +110,11 @@ export interface Chat {
    * the user has seen.
    */
   markRead(id?: string): void;
+  /**
+   * Tells the other members that this device has received the chat up to a message, by default the
+   * newest. That reveals when the device is online, and costs the broker as much as `markRead`.
+   */
+  markDelivered(id?: string): void;
   /** Mutes push notifications until a time in Unix milliseconds, or with null unmutes. */
   mute(until: number | null): void;
   /**
@@ -155,7 +166,10 @@ export class ChatHandle implements Chat {
   readonly outbox: Derived<readonly Outgoing[]>;
   readonly members: State<readonly Member[]>;
   readonly status: Derived<ChatStatus>;
+  readonly unfinished = new Drafts();
+  readonly drafts = new Derived<readonly Draft[]>(() => this.#listDrafts());
   readonly watch: Watch;
+  readonly #draftEnd: Alarm;
   readonly #expiry: Alarm;
   /**
    * The requests of a closed chat can wait, because hundreds of such chats may catch up after a
@@ -180,6 +194,7 @@ export class ChatHandle implements Chat {
       this.#copy?.expire(Date.now() + host.cache.skew);
       host.changed(topic);
     });
+    this.#draftEnd = new Alarm(host.signal, () => this.#showDrafts());
     this.watch = new Watch(topic, host, () => this.status.invalidate());
     this.members = this.watch.members;
     this.outbox = new Derived<readonly Outgoing[]>(() => host.outbox.list(topic));
@@ -241,8 +256,37 @@ export class ChatHandle implements Chat {
   }
 
   markRead(id = this.#copy?.entries.findLast(isVisible)?.id): void {
-    const known = later(this.#copy?.data.read ?? '', this.host.outbox.marks(this.topic).read);
-    if (id !== undefined && checked(id) > known) this.host.outbox.mark(this.topic, { read: id });
+    this.#markForward('read', id);
+  }
+
+  markDelivered(id = this.#copy?.data.newest[0]?.id): void {
+    const isQuiet = this.#copy?.entries.some((entry) => entry.id === id && !isVisible(entry));
+    if (!isQuiet) this.#markForward('delivered', id);
+  }
+
+  #markForward(name: 'read' | 'delivered', id: string | undefined): void {
+    const { read = '', joined = '', marked = {} } = this.#copy?.data ?? {};
+    const unsent = this.host.outbox.marks(this.topic);
+    // The row's marker starts at the join, but the other members must learn of earlier messages too.
+    const known = [read > joined ? read : '', marked.read, marked[name], unsent.read, unsent[name]];
+    if (id === undefined || checked(id) <= known.reduce<string>(later, '')) return;
+    this.host.outbox.mark(this.topic, { [name]: id });
+  }
+
+  takeDraft(draft: Draft): void {
+    this.unfinished.takeDraft(draft, Date.now());
+    this.#showDrafts();
+  }
+
+  #listDrafts(): Draft[] {
+    const copy = this.#copy;
+    return this.unfinished.list(copy ? Date.now() : Infinity, copy?.entries ?? []);
+  }
+
+  #showDrafts(): void {
+    this.#listDrafts();
+    this.#draftEnd.set(this.unfinished.nextChange);
+    this.drafts.invalidate();
   }
 
   clear(): void {
@@ -252,6 +296,8 @@ export class ChatHandle implements Chat {
         `cannot clear ${this.topic}: wait until it is in client.chats`,
       );
     }
+    this.unfinished.clear();
+    this.#showDrafts();
     const clear = this.#copy.data.latest;
     if (clear) this.host.outbox.mark(this.topic, { clear });
   }
@@ -317,6 +363,7 @@ export class ChatHandle implements Chat {
     }
     this.#expiry.set((copy?.nextExpiry ?? Infinity) - this.host.cache.skew);
     this.watch.update();
+    this.#showDrafts();
     for (const state of [this.messages, this.outbox, this.status]) state.invalidate();
     for (const observe of this.host.observers) observe(this);
   }
@@ -352,23 +399,29 @@ export class ChatHandle implements Chat {
   /** Rejects only if the connection ends. */
   async sendMarks(link: Link, marks: Marks, options: MarkOptions): Promise<void> {
     const copy = this.#copy;
+    const isMarker = !!(marks.read ?? marks.delivered);
     try {
       const sent = hasField(marks) ? await this.#toWholeText(link, marks, options) : marks;
       const rows = copy?.rows;
-      const { read } = await link.request<Marks>(`$chats/${this.topic}`, sent, {
+      const { read, delivered } = await link.request<Marks>(`$chats/${this.topic}`, sent, {
         ...this.#priority,
-        isMarker: !!marks.read,
+        isMarker,
         ...options,
       });
       if (options.isObsolete()) return;
       copy?.takeMarker(read);
+      // Without `receipts`, the broker does not store `delivered`.
+      if (copy && (marks.read ?? (marks.delivered && delivered)))
+        copy.data.marked = { ...copy.data.marked, ...marks };
       // A row that has arrived meanwhile may have a later change by another device. If it is older
       // than this change, the next list corrects it.
       if (copy?.rows === rows) copy?.takeSettings(sent);
       this.#refusedMark = undefined;
-      if (!marks.read) this.host.refresh();
+      if (!isMarker) this.host.refresh();
     } catch (error) {
       if (!link.isRefusal(error)) throw error;
+      // During an upgrade, the broker refuses this marker. The user has not asked for it.
+      if (marks.delivered) return;
       this.#refusedMark = { copy, error: error as ChatError };
       if (marks.clear) delete copy?.data.cleared;
       // A copy cannot take back a marker that it has applied, so a whole list must replace it.

@@ -245,6 +245,7 @@ export class ChatClient implements Client {
         this.#session?.handle(() => this.#takeMessage(topic, entry));
       },
       notice: (notice) => this.#takeNotice(notice),
+      draft: (topic, draft) => this.#handles.get(topic)?.takeDraft(draft),
     });
     // Safari restores a page from its back-forward cache without the page's locks.
     const onShow = ({ persisted }: PageTransitionEvent): void => {
@@ -413,6 +414,7 @@ export class ChatClient implements Client {
     if (copy) {
       this.#strangers.delete(topic);
       copy.takeLive(entry);
+      this.#handles.get(topic)?.unfinished.takeMessage(entry);
       if (entry.sender && isVisible(entry)) {
         this.#handles.get(topic)?.watch.takeMessage(entry.sender);
       }

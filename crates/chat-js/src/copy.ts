@@ -1,6 +1,7 @@
 // A device's copy of one chat: its row of the list, and one unbroken range of its history. It says
 // which page it needs next, and has no I/O and no clock.
 
+import { type Mentioned, withMentions } from './mentions.js';
 import { privateAfter } from './private.js';
 import {
   EDITS,
@@ -8,6 +9,7 @@ import {
   hasPayload,
   later,
   type Marks,
+  MENTION,
   type Page,
   type PageRequest,
   type Part,
@@ -62,7 +64,7 @@ export interface ChatSummary {
   readonly newest: Message | undefined;
   /** The number of messages from others after the marker, up to 99. */
   readonly unread: number;
-  /** How many of those mention the user. */
+  /** How many unread messages mention the user, up to 99. With `more`, older ones count too. */
   readonly mentions: number;
   /**
    * The sender of each of those mentions, once its message is loaded. Use it to ignore the mentions
@@ -88,6 +90,8 @@ export interface Need {
   readonly request: PageRequest;
   /** Set if the page is to fill in the quiet entries that precede this horizon. */
   readonly fills?: { readonly kind: keyof Horizons; readonly horizon: string };
+  /** Set if the page is to find only the older mentions, or the predecessors of lost edits. */
+  readonly finds?: 'mentions' | 'edits';
 }
 
 interface Range extends Horizons {
@@ -96,6 +100,10 @@ interface Range extends Horizons {
   cursor: string;
   /** History continues before this id. It is null if the range has the oldest message. */
   older: string | null;
+  /** Whether a page may have left out superseded edits. */
+  lacksEdits?: boolean;
+  /** An edit is gone, and the one that it has superseded may be missing between these ids. */
+  lost?: { after: string; before: string };
 }
 
 /** Plain data, for the store. */
@@ -112,6 +120,10 @@ export interface CopyData {
   unread: number;
   mentions?: number;
   more: boolean;
+  /** The unread mentions, which the row counts only among the newest messages. */
+  mentioned?: Mentioned;
+  /** The last markers that the broker has confirmed to this device. */
+  marked?: Marks;
   mutedUntil: number | undefined;
   publish?: boolean;
   data?: string;
@@ -150,6 +162,8 @@ export class Copy {
   wantsEvents = false;
   /** The number of rows that the copy has taken. */
   rows = 0;
+  /** Rises when an edit is gone whose predecessor may be missing. */
+  lostEdits = 0;
   /** The marks that the broker has not confirmed. */
   unsent: Marks = {};
   /**
@@ -209,12 +223,17 @@ export class Copy {
 
   get summary(): ChatSummary {
     const { topic, newest, unread, mentions = 0, more, read, publish = true, data } = this.data;
+    const older = this.uncleared((more && this.data.mentioned?.entries) || []);
+    const hasMentions = mentions + older.length > 0;
+    const mentionedBy = hasMentions
+      ? this.#mentioners(merge(this.entries, older), more ? Infinity : COUNT_MAX).slice(-COUNT_MAX)
+      : [];
     return {
       topic,
       newest: toMessages(this.uncleared(newest))[0],
       unread,
-      mentions,
-      mentionedBy: mentions > 0 ? this.#mentioners(this.entries) : [],
+      mentions: more ? Math.max(mentions, mentionedBy.length) : mentions,
+      mentionedBy,
       more,
       read,
       mayPublish: publish,
@@ -225,8 +244,10 @@ export class Copy {
 
   /** The time at which `expire` has something to do. */
   get nextExpiry(): number {
-    const { newest, range, mutedUntil = Infinity } = this.data;
-    const entries = [...newest, ...(range?.entries ?? []), ...(this.outdated ?? [])];
+    const { newest, range, mentioned, mutedUntil = Infinity } = this.data;
+    const entries = [newest, range?.entries, mentioned?.entries, this.outdated].flatMap(
+      (list) => list ?? [],
+    );
     return Math.min(nextExpiry(entries), mutedUntil);
   }
 
@@ -243,7 +264,11 @@ export class Copy {
   /** The entries after an id, unless the range begins later, or may lack some of the given kind. */
   read(after: string, kind?: keyof Horizons): Part | undefined {
     const { range } = this.data;
-    if (!range || later(range.older ?? '', kind && range[kind]) > justAfter(after)) {
+    if (
+      !range ||
+      (kind && range.lost) ||
+      later(range.older ?? '', kind && range[kind]) > justAfter(after)
+    ) {
       return undefined;
     }
     return {
@@ -328,17 +353,26 @@ export class Copy {
     const isNew = entry.id > data.latest;
     // A range that is behind gets the entry from a page. Adding it now would leave a hole.
     if (data.range && data.range.cursor >= data.latest && entry.id > data.range.cursor) {
-      data.range = { ...data.range, entries: merge(data.range.entries, [entry]), cursor: entry.id };
+      const known = data.range.entries;
+      data.range = { ...data.range, entries: merge(known, [entry]), cursor: entry.id };
+      if (isRemoval(entry)) this.#noteLostEdits(known);
     }
     if (!isNew) return;
     data.range ??= { entries: [entry], cursor: entry.id, older: entry.id };
+    if (data.mentioned && data.mentioned.cursor >= data.latest)
+      this.#takeMentions([entry], entry.id);
     data.latest = entry.id;
     this.#replaceNewest(merge(data.newest, [entry]));
     // An edit may change the mentions of an unread message.
     const editsUnread = (entry.properties[EDITS] ?? '') > data.read;
     data.isUncertain ||= (isRemoval(entry) || editsUnread) && data.unread > 0;
     if (this.#isUnread(entry)) {
-      data.more ||= data.unread === COUNT_MAX;
+      const overflows = data.unread === COUNT_MAX && !data.more;
+      const { entries, older, cursor } = data.range;
+      // While the range has all unread messages, their mentions need no request.
+      if (overflows && (older ?? '') <= data.read && cursor >= entry.id)
+        this.#takeMentions(entries, entry.id);
+      data.more ||= overflows;
       // The oldest of the counted messages drops out, and may have been a mention.
       data.isUncertain ||= data.more && !!data.mentions;
       data.unread = Math.min(data.unread + 1, COUNT_MAX);
@@ -349,6 +383,25 @@ export class Copy {
 
   /** The page to request, if any. Only one request may be in flight. */
   get need(): Need | undefined {
+    const { range, more, mentioned, read, latest } = this.data;
+    const after = later(read, mentioned?.cursor);
+    let need = this.#rangeNeed;
+    if (range?.lost && range.cursor >= latest) {
+      const { lost, cursor } = range;
+      need = {
+        request: { limit: PAGE, before: lost.before, amends_upto: cursor, without_quiet: true },
+        finds: 'edits',
+      };
+    } else if (more && after < latest) {
+      need ??= {
+        request: { limit: CATCH_UP, after, property: [MENTION, this.user] },
+        finds: 'mentions',
+      };
+    }
+    return need && { ...need, request: { ...need.request, without_superseded: true } };
+  }
+
+  get #rangeNeed(): Need | undefined {
     const { range, latest } = this.data;
     const request = { limit: this.#pageLimit, without_quiet: true };
     if (!range) return this.#rowNeedsRange || this.wanted > 0 ? { request } : undefined;
@@ -361,23 +414,32 @@ export class Copy {
   }
 
   /** Ignores a page that no longer joins the range. */
-  takePage({ request, fills }: Need, page: Page): void {
-    if (fills) this.#takeFill(fills, page);
-    else this.#extend(request, page);
+  takePage({ request, fills, finds }: Need, page: Page): void {
+    const { latest } = this.data;
+    const added = page.messages.map(toEntry).filter(this.#isAboveFloor);
+    // Without a filter, the search for mentions would load the whole chat.
+    const searched = (page.isFiltered && (page.next ?? page.upto)) || latest;
+    if (finds === 'mentions') this.#takeMentions(added, searched);
+    else if (finds) this.#takeEdits(request, added, page.next ?? '');
+    else if (fills) this.#takeFill(fills, added, page.next ?? '');
+    else this.#extend(request, added, page);
     this.#settle();
   }
 
   /** Takes the broker's final refusal of a page. */
-  takeRefusal({ request, fills }: Need): void {
+  takeRefusal({ request, fills, finds }: Need): void {
     this.outdated = undefined;
-    if (request.after && !fills) this.data.range = undefined;
+    if (request.after && !fills && !finds) this.data.range = undefined;
   }
 
   expire(now: number): void {
     const { data } = this;
     this.#replaceNewest(unexpired(data.newest, now));
     this.outdated &&= unexpired(this.outdated, now);
-    data.range &&= { ...data.range, entries: unexpired(data.range.entries, now) };
+    const known = data.range?.entries ?? [];
+    data.range &&= { ...data.range, entries: unexpired(known, now) };
+    this.#noteLostEdits(known);
+    data.mentioned &&= { ...data.mentioned, entries: unexpired(data.mentioned.entries, now) };
     if (data.mutedUntil && data.mutedUntil <= now) data.mutedUntil = undefined;
     data.expired = Math.max(data.expired ?? 0, now);
     data.isUncertain ||= data.unread > 0;
@@ -390,10 +452,46 @@ export class Copy {
     return { mutedUntil: mutedUntil || undefined, private: privateAfter(data.private, marks) };
   }
 
-  #extend(request: PageRequest, page: Page): void {
+  #takeMentions(added: Entry[], cursor: string): void {
+    const counts = (entry: Entry): boolean =>
+      this.#isUnread(entry) && !!entry.mentions?.includes(this.user);
+    this.data.mentioned = withMentions(this.data.mentioned, added, cursor, counts);
+  }
+
+  /** Plans to load what an erased or expired edit has superseded. `known` were the range's entries. */
+  #noteLostEdits(known: readonly Entry[]): void {
+    const { range } = this.data;
+    if (!range?.lacksEdits) return;
+    const ids = new Set(range.entries.map(({ id }) => id));
+    for (const { id, properties } of known) {
+      const original = properties[EDITS];
+      if (!original || ids.has(id) || !(ids.has(original) || original < (range.older ?? '')))
+        continue;
+      const { after = original, before } = range.lost ?? {};
+      range.lost = { after: after < original ? after : original, before: later(id, before) };
+      this.lostEdits++;
+    }
+  }
+
+  #takeEdits(request: PageRequest, added: Entry[], next: string): void {
     const { data } = this;
     const { range } = data;
-    const added = page.messages.map(toEntry).filter(this.#isAboveFloor);
+    if (!range?.lost || range.lost.before !== request.before) return;
+    const older = range.older ?? '';
+    const known = [
+      ...range.entries,
+      ...added.filter((entry) => entry.id >= older && EDITS in entry.properties),
+    ];
+    const lost =
+      next > later(range.lost.after, older) ? { ...range.lost, before: next } : undefined;
+    data.range = { ...range, entries: merge(known, []), lost };
+    this.#noteLostEdits(known);
+    data.isUncertain = true;
+  }
+
+  #extend(request: PageRequest, added: Entry[], page: Page): void {
+    const { data } = this;
+    const { range } = data;
     const entries = merge(range?.entries ?? [], added);
     const removals = added.filter(isRemoval);
     this.#replaceNewest(merge(data.newest, removals));
@@ -429,6 +527,9 @@ export class Copy {
         data.range = { ...range, entries, cursor: later(range.cursor, page.next ?? page.upto) };
       }
     }
+    if (data.range)
+      data.range.lacksEdits ||= page.lacksEdits && added.some((entry) => EDITS in entry.properties);
+    this.#noteLostEdits([...(range?.entries ?? []), ...added]);
     // Some of the messages that the row has counted may have expired since.
     const reachesMarker = !request.after && (page.next ?? '') <= data.read;
     data.isUncertain ||= data.unread > 0 && reachesMarker;
@@ -458,22 +559,20 @@ export class Copy {
     return { request, fills: { kind, horizon } };
   }
 
-  #takeFill({ kind, horizon }: NonNullable<Need['fills']>, page: Page): void {
+  #takeFill({ kind, horizon }: NonNullable<Need['fills']>, added: Entry[], next: string): void {
     const { data } = this;
     const { range } = data;
     if (range?.[kind] !== horizon) return;
     const older = range.older ?? '';
     const wasCrowded = this.#isCrowded;
-    const next = page.next ?? '';
     this.#isCrowded = next > older;
     if (this.#isCrowded && !wasCrowded) return;
-    const added = page.messages
-      .map(toEntry)
-      .filter((entry) => isQuiet(entry) && entry.id >= older && entry.id <= range.cursor)
-      .filter(this.#isAboveFloor);
+    const quiet = added.filter(
+      (entry) => isQuiet(entry) && entry.id >= older && entry.id <= range.cursor,
+    );
     data.range = {
       ...range,
-      entries: merge(range.entries, added),
+      entries: merge(range.entries, quiet),
       [kind]: next > older ? next : '',
     };
   }
@@ -521,10 +620,10 @@ export class Copy {
   }
 
   /** The senders of the counted unread messages that mention the user. */
-  #mentioners(entries: readonly Entry[]): (string | undefined)[] {
+  #mentioners(entries: readonly Entry[], counted = COUNT_MAX): (string | undefined)[] {
     const versions = entries.filter((entry) => this.#isUnread(entry) || EDITS in entry.properties);
     return toMessages(versions)
-      .slice(-COUNT_MAX)
+      .slice(-counted)
       .filter(({ mentions }) => mentions.includes(this.user))
       .map(({ sender }) => sender);
   }
@@ -540,7 +639,7 @@ export class Copy {
     if (!range) return;
     if (this.#rowNeedsRange && range.cursor >= data.latest) this.#correctRow(range);
     data.range = trimmed(range, this.#limit, this.wantsEvents);
-    if (this.need) return;
+    if (this.#rangeNeed) return;
     this.outdated = undefined;
     this.#passed = 0;
   }

@@ -7,6 +7,8 @@ import { randomName } from './random.js';
 import { backoff, listenersOf, sleep, throwIfAborted } from './time.js';
 
 const TOKEN_WITHIN_MS = 30_000;
+/** A revocation also refuses the new tokens of its own second, by the backend's clock. */
+const REVOKED_MS = 2000;
 /** A connection that has lasted this long resets the backoff. */
 const STABLE_MS = 5000;
 
@@ -20,10 +22,14 @@ export interface Access {
   readonly user: string;
   /**
    * Returns a token or a password for the client id, which is the user's name, a hyphen and 16
-   * hexadecimal digits. It is called again when the broker refuses the token. Null means that the
-   * login has ended, and closes the client with the error `logged_out`.
+   * hexadecimal digits. It is called again with `refused` when the broker refuses the token, and must
+   * then not return a cached one. Null means that the login has ended, and closes the client with
+   * the error `logged_out`.
    */
-  readonly getToken: (clientId: string) => string | null | Promise<string | null>;
+  readonly getToken: (
+    clientId: string,
+    last: { readonly refused: boolean },
+  ) => string | null | Promise<string | null>;
   /** Further options of MQTT.js, such as `ca` or `keepalive`. */
   readonly mqtt?: IClientOptions;
 }
@@ -46,6 +52,8 @@ export class Dialer {
   readonly #events: Events;
   #clientId: string;
   #token?: string;
+  /** Whether the broker has refused the last token. */
+  #isRefused = false;
   #link?: Link;
   #pause = new AbortController();
   /** The number of further attempts that follow a failure at once. */
@@ -71,16 +79,22 @@ export class Dialer {
     });
     this.#hurried = 0;
     let failures = 0;
+    let revokedAt = -Infinity;
     for (let turn = Math.floor(Math.random() * urls.length); !signal.aborted; turn++) {
       this.#pause = new AbortController();
       const hadToken = this.#token !== undefined;
+      const followsRevocation = Math.abs(Date.now() - revokedAt) < REVOKED_MS;
       const url = urls[turn % urls.length] ?? '';
       const { reason, lasted } = await this.#dial(url, signal);
       if (signal.aborted) return;
-      if (reason.code === 'not_authorized' || reason.code === 'token') this.#token = undefined;
-      // An old token has probably expired. If the cause is a ban, the next attempt reports it.
-      const mayHaveExpired = reason.code === 'not_authorized' && (hadToken || lasted >= 0);
-      this.#events.lost(mayHaveExpired ? new ChatError('offline', reason.message) : reason);
+      const isRefused = reason.code === 'not_authorized';
+      if (isRefused || reason.code === 'token') this.#token = undefined;
+      this.#isRefused ||= isRefused;
+      // An old token has probably expired, or was revoked. A later attempt reports a ban.
+      const mayHaveExpired = isRefused && (hadToken || lasted >= 0);
+      if (mayHaveExpired) revokedAt = Date.now();
+      const isTemporary = mayHaveExpired || (isRefused && followsRevocation);
+      this.#events.lost(isTemporary ? new ChatError('offline', reason.message) : reason);
       failures = lasted > STABLE_MS ? 0 : failures + 1;
       if (this.#hurried-- > 0) continue;
       this.#events.delayed();
@@ -112,6 +126,7 @@ export class Dialer {
     this.#clientId = clientId;
     try {
       this.#token ??= await this.#getToken(clientId, signal);
+      this.#isRefused = false;
       throwIfAborted(signal);
       const { mqtt, user } = this.#access;
       const options = { ...mqtt, clientId, username: user, password: this.#token };
@@ -136,7 +151,10 @@ export class Dialer {
         Promise.reject(new Error('no result within 30 s')),
       );
       timeout.catch(() => undefined);
-      const token: unknown = await Promise.race([this.#access.getToken(clientId), timeout]);
+      const token: unknown = await Promise.race([
+        this.#access.getToken(clientId, { refused: this.#isRefused }),
+        timeout,
+      ]);
       if (token === null) throw new ChatError('logged_out', 'the login has ended');
       if (typeof token !== 'string') throw new Error('it must return a string');
       return token;

@@ -9,8 +9,10 @@ import mqtt, {
   type Packet,
 } from 'mqtt';
 import { fromBase64, toUtf8 } from './bytes.js';
+import type { Draft } from './drafts.js';
 import { ChatError, type ErrorCode, isTemporary } from './errors.js';
 import {
+  DRAFT,
   type Entry,
   MENTION,
   MENTIONS_MAX,
@@ -56,6 +58,7 @@ export interface Publication {
 export interface Receiver {
   message(topic: string, entry: Entry): void;
   notice(notice: Notice): void;
+  draft?(topic: string, draft: Draft): void;
 }
 
 type Puback = Extract<Packet, { cmd: 'puback' }>;
@@ -95,7 +98,7 @@ export class Link {
   readonly #queue: { start: () => void; canWait?: () => boolean }[] = [];
   /** Aborted to end the waits for retries. */
   #delays = new AbortController();
-  /** A broker has no filters for pages before data format 8. */
+  /** A broker before release 0.9.0 lacks some of the filters for pages. */
   #hasFilters = true;
   #freeSlots = IN_FLIGHT_MAX;
   #packetMax = Infinity;
@@ -214,10 +217,16 @@ export class Link {
   async page(chat: string, request: PageRequest, options?: RequestOptions<Page>): Promise<Page> {
     const send = (body: PageRequest): Promise<Page> =>
       this.request(`$history/${chat}`, body, options);
-    const { without_quiet: withoutQuiet, property, ...unfiltered } = request;
-    if (!this.#hasFilters || !(withoutQuiet || property)) return send(unfiltered);
+    const {
+      without_quiet: withoutQuiet,
+      without_superseded: lacksEdits,
+      property,
+      ...unfiltered
+    } = request;
+    const isFiltered = !!(withoutQuiet || property);
+    if (!this.#hasFilters || !(isFiltered || lacksEdits)) return send(unfiltered);
     try {
-      return { ...(await send(request)), isFiltered: true };
+      return { ...(await send(request)), isFiltered, lacksEdits };
     } catch (error) {
       if (!['bad_request', 'not_enabled'].includes((error as ChatError).code)) throw error;
     }
@@ -368,7 +377,11 @@ export class Link {
       ...rest
     } = firstValues(properties?.userProperties);
     // A message without an id was published at QoS 0, and is not part of the chat's history.
-    if (!id) return;
+    if (!id) {
+      const key = rest[DRAFT];
+      if (key && sender && text !== undefined) receiver.draft?.(topic, { sender, key, text });
+      return;
+    }
     const remaining = properties?.messageExpiryInterval;
     // The expiry counts from the publication, because the packet may have waited in the socket of a
     // frozen device.

@@ -373,7 +373,8 @@ export class Outbox {
       this.#changed(item);
     };
     try {
-      const needsTurn = this.#claims.size > 0 && !earlier && !item.marks?.read;
+      const needsTurn =
+        this.#claims.size > 0 && !earlier && !item.marks?.read && !item.marks?.delivered;
       if (needsTurn) {
         await this.#awaitTurn(link, item, onDelay);
         // This outbox may have adopted the older items meanwhile.

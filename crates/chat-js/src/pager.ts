@@ -59,7 +59,7 @@ export class Pager {
   }
 
   protected readMessages(request: PageRequest): Promise<Part> {
-    return this.chat.readPage({ ...request, without_quiet: true });
+    return this.chat.readPage({ ...request, without_quiet: true, without_superseded: true });
   }
 
   /** Adds messages at one end, with what amends them. */

@@ -11,6 +11,7 @@ export const MENTION = 'magpie-mention';
 export const REACTS_TO = 'reacts-to';
 export const REACTS_OFF = 'reacts-off';
 export const REPLIES_TO = 'replies-to';
+export const DRAFT = 'draft';
 export const EVENT_TYPE = 'event-type';
 export const EVENT_TARGET = 'event-target';
 
@@ -38,6 +39,7 @@ export interface PageRequest {
   from?: number;
   amends_upto?: string;
   without_quiet?: boolean;
+  without_superseded?: boolean;
   property?: readonly [name: string, value: string];
 }
 
@@ -48,6 +50,8 @@ export interface Page {
   gap: boolean;
   /** The client sets this if the broker has applied `without_quiet` or `property`. */
   isFiltered?: boolean;
+  /** The client sets this if the broker has applied `without_superseded`. */
+  lacksEdits?: boolean;
 }
 
 export interface TimelinePage {
@@ -89,6 +93,7 @@ export interface ListPage {
 
 export interface Marks {
   read?: string;
+  delivered?: string;
   clear?: string;
   muted_until_ms?: number | null;
   private?: string | null;
@@ -100,6 +105,8 @@ export interface WatchedMember {
   user: string;
   joined?: string;
   read: string | null;
+  delivered?: string;
+  all_history?: boolean;
   online?: boolean | null;
 }
 
@@ -110,6 +117,7 @@ export interface WatchAnswer {
 
 export type MemberNotice = { topic: string; user: string } & (
   | { event: 'member_read'; read: string }
+  | { event: 'member_delivered'; delivered: string }
   | ({ event: 'member_joined' } & WatchedMember)
   | { event: 'member_left' }
   | { event: 'presence'; online: boolean | null }

@@ -13,6 +13,10 @@ export interface Member {
   readonly joined: string | undefined;
   /** The member has read all messages up to this id. It is undefined before the first marker. */
   readonly read: string | undefined;
+  /** A device of the member has received all messages up to this id. It is at least `read`. */
+  readonly delivered: string | undefined;
+  /** Whether the member may read the messages before `joined`. */
+  readonly hasAllHistory: boolean;
   /** Undefined if that is not known, or the broker does not have `cluster.chat_presence`. */
   readonly online: boolean | undefined;
   readonly typing: boolean;
@@ -25,9 +29,24 @@ export const unreadBy = (
 ): Member[] =>
   members.filter(({ user, joined = '', read }) => user !== sender && later(joined, read) < id);
 
+const passedBy =
+  (marker: 'read' | 'delivered') =>
+  (members: readonly Member[], { id, sender }: Pick<Message, 'id' | 'sender'>): Member[] =>
+    members.filter(
+      ({ user, joined = '', hasAllHistory, [marker]: upto = '' }) =>
+        user !== sender && upto >= id && (hasAllHistory || joined < id),
+    );
+
+/** The other members who have read a message. One who cannot see it does not count. */
+export const readBy = passedBy('read');
+/** Likewise, those who have received or read it. */
+export const deliveredTo = passedBy('delivered');
+
 interface Known {
   joined?: string;
   read?: string;
+  delivered?: string;
+  hasAllHistory?: boolean;
   online?: boolean;
   typingUntil?: number;
 }
@@ -40,13 +59,20 @@ export class Roster {
   /** Returns the members, sorted by name. */
   members(now: number): Member[] {
     const sorted = [...this.#members].sort(([a], [b]) => (a < b ? -1 : 1));
-    return sorted.map(([user, { joined, read, online, typingUntil = 0 }]) => ({
-      user,
-      joined,
-      read,
-      online,
-      typing: typingUntil > now,
-    }));
+    return sorted.map(
+      ([
+        user,
+        { joined, read, delivered = '', hasAllHistory = false, online, typingUntil = 0 },
+      ]) => ({
+        user,
+        joined,
+        read,
+        delivered: later(delivered, read) || undefined,
+        hasAllHistory,
+        online,
+        typing: typingUntil > now,
+      }),
+    );
   }
 
   /** The next time at which a member stops typing. */
@@ -67,6 +93,8 @@ export class Roster {
     if (!known && !this.more) return;
     const member = known ?? {};
     if ('read' in notice && notice.read) member.read = later(notice.read, member.read);
+    if (notice.event === 'member_delivered')
+      member.delivered = later(notice.delivered, member.delivered);
     if ('online' in notice) member.online = notice.online ?? undefined;
     if (notice.event === 'typing') member.typingUntil = now + TYPING_SHOWN_MS;
     if (notice.event === 'member_left') this.#members.delete(notice.user);
@@ -80,12 +108,20 @@ export class Roster {
 
   /** Takes the end of the watch. The receipts stay valid, but presence and typing do not. */
   takeEnd(): void {
-    for (const [user, { joined, read }] of this.#members) this.#members.set(user, { joined, read });
+    for (const member of this.#members.values()) member.online = member.typingUntil = undefined;
   }
 }
 
-const toKnown = ({ joined, read, online }: WatchedMember): Known => ({
+const toKnown = ({
+  joined,
+  read,
+  delivered,
+  all_history: hasAllHistory,
+  online,
+}: WatchedMember): Known => ({
   joined,
   read: read ?? undefined,
+  delivered,
+  hasAllHistory,
   online: online ?? undefined,
 });

@@ -26,6 +26,7 @@ export class Viewer {
   #copy?: Copy;
   /** Whether the excerpt may lack quiet entries, and must be read again once that is possible. */
   #isPartial = false;
+  #lostEdits = 0;
   /** A failed read is not repeated for the same connection and copy. */
   #failed?: { link: Link | undefined; copy: Copy };
   #reading?: Promise<void>;
@@ -108,6 +109,8 @@ export class Viewer {
     this.anchor ??= copy.data.read;
     const { anchor } = this;
     const { range, latest } = copy.data;
+    this.#isPartial ||= !!this.excerpt && this.#lostEdits !== copy.lostEdits;
+    this.#lostEdits = copy.lostEdits;
     const isOutdated =
       this.#copy !== copy || ((this.#isPartial || (wantsEvents && hasSkipped)) && host.link());
     const excerpt = isOutdated ? undefined : this.excerpt;

@@ -181,13 +181,14 @@ test('watchers see receipts, presence, typing and members, until they unsubscrib
   const [other, ofOther] = await member('other', 'chat/watched');
   const seen = () => chat.members.get().find(({ user }) => user === 'other');
   const { joined } = await rowOf('other', chat.topic);
-  await becomes(seen, { user: 'other', joined, read: undefined, online: true, typing: false });
+  const present = { user: 'other', joined, hasAllHistory: true, online: true, typing: false };
+  await becomes(seen, { ...present, read: undefined, delivered: undefined });
   ofOther.typing();
   await becomes(() => seen().typing, true);
   const id = await (await ofOther.send('hi')).published;
   await becomes(() => texts(ofOther.messages), ['hi']);
   ofOther.markRead();
-  await becomes(seen, { user: 'other', joined, read: id, online: true, typing: false });
+  await becomes(seen, { ...present, read: id, delivered: id });
   await other.offline();
   await becomes(() => seen().online, false);
   await cluster.leave(chat.topic, 'other');

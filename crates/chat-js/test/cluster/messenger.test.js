@@ -2,12 +2,14 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { eventsOf, onEvent, sendEvent } from '../../dist/events.js';
-import { unreadBy } from '../../dist/index.js';
+import { deliveredTo, readBy, unreadBy } from '../../dist/index.js';
 import { messagesWith } from '../../dist/selection.js';
 import { windowAt } from '../../dist/window.js';
 import { becomes, cluster, member, numbers, publish, rowOf, texts, useNode } from './node.js';
 import { importRelease, lacksRelease } from './released.js';
+import { eventually } from './rig.js';
 import { subscribe } from './views.js';
 
 useNode();
@@ -219,6 +221,125 @@ test('after a revocation, one device gets a new token, and the lost one closes',
     ],
   );
   assert.ok(kept.packets.filter(({ cmd }) => cmd === 'connect').length > 1);
+});
+
+test('a remaining device is never reported as refused, also with a cache of tokens', async () => {
+  let cached;
+  const getToken = (_, { refused }) => (cached = (!refused && cached) || cluster.token('cached'));
+  const [kept] = await member('cached', undefined, { getToken });
+  const codes = new Set();
+  kept.client.status.subscribe(({ error }) => codes.add(error?.code));
+  const revoked = cached;
+  // The next token then has the second of the revocation.
+  await sleep(1020 - (Date.now() % 1000));
+  await cluster.call('DELETE', '/users/cached/tokens');
+  await becomes(() => [cached !== revoked, kept.client.status.get().state], [true, 'online']);
+  assert.deepEqual(codes, new Set([undefined, 'offline']));
+});
+
+test('the second tick precedes the read marker, and skips quiet messages', async () => {
+  const [, ofWriter] = await member('ticked');
+  const [reader, ofReader] = await member('ticker', 'chat/ticked');
+  subscribe(ofWriter.members, ofReader.messages);
+  const id = await (await ofWriter.send('hello')).published;
+  const reaction = await (await ofWriter.react(id, '👍')).published;
+  await becomes(() => ofReader.messages.get()[0]?.reactions.length, 1);
+  const ticks = () =>
+    [deliveredTo, readBy].map((by) => by(ofWriter.members.get(), { id }).map(({ user }) => user));
+  await cluster.change('chat/ticked', 'ticker', { receipts: false });
+  ofReader.markDelivered();
+  await reader.client.pause();
+  await cluster.change('chat/ticked', 'ticker', { receipts: true });
+  await reader.online();
+  ofReader.markDelivered(reaction);
+  ofReader.markDelivered();
+  await becomes(ticks, [['ticker'], []]);
+  assert.equal(ofWriter.members.get().find(({ user }) => user === 'ticker').delivered, id);
+  assert.equal((await rowOf('ticker', 'chat/ticked')).unread, 1);
+  ofReader.markRead();
+  await becomes(ticks, [['ticker'], ['ticker']]);
+});
+
+test('a message before a join has the new member as its reader only with all history', async () => {
+  const [, ofWriter] = await member('early');
+  subscribe(ofWriter.members);
+  const first = await (await ofWriter.send('first')).published;
+  const [, ofAll] = await member('with-all', 'chat/early');
+  await cluster.join('chat/early', ['since-join'], 'joined');
+  subscribe(ofAll.messages);
+  await becomes(() => texts(ofAll.messages), ['first']);
+  ofAll.markRead();
+  const readers = (id) => readBy(ofWriter.members.get(), { id }).map(({ user }) => user);
+  await becomes(() => readers(first), ['with-all']);
+  const second = await (await ofWriter.send('second')).published;
+  await cluster.call('PUT', '/users/since-join/chats/chat%2Fearly', { read: second });
+  await becomes(() => [first, second].map(readers), [['with-all'], ['since-join']]);
+});
+
+test('a draft shows until its final message, and never after it', async () => {
+  const [, chat] = await member('drafted');
+  const say = (text, key, fields) =>
+    publish(chat.topic, [text], { qos: 0, user_properties: { draft: key }, ...fields });
+  await say('unverified', 'a', { sender: undefined });
+  await say('Hel', 'a');
+  await say('Hello', 'a');
+  await becomes(() => chat.drafts.get(), [{ sender: 'zoe', key: 'a', text: 'Hello' }]);
+  await say('Hello!', 'a', { qos: 1 });
+  await becomes(() => [texts(chat.messages), texts(chat.drafts)], [['Hello!'], []]);
+  await publish(chat.topic, [''], { deletes: chat.messages.get()[0].id });
+  await becomes(() => texts(chat.messages), []);
+  await say('late', 'a');
+  await say('abandoned', 'b', { sender: 'yan' });
+  await becomes(() => texts(chat.drafts), ['abandoned']);
+  await becomes(() => texts(chat.drafts), []);
+  await say('erased', 'c');
+  await becomes(() => texts(chat.drafts), ['erased']);
+  await cluster.call('DELETE', '/messages/chat%2Fdrafted');
+  await eventually(() => assert.deepEqual(texts(chat.drafts), []), 5);
+});
+
+test('an answer of 100 edits opens with one of them, and an erased edit reveals the previous', async () => {
+  await publish('chat/streamed', ['question', 'version 0']);
+  const [, original] = await idsOf('chat/streamed');
+  const versions = numbers(100).map((number) => `version ${number} ${'x'.repeat(1000)}`);
+  await publish('chat/streamed', versions, { edits: original });
+  const [device, chat] = await member('streamed');
+  const view = windowAt(chat, original);
+  subscribe(chat.messages);
+  const shown = (state) => texts(state).map((text) => text.slice(0, 10));
+  await becomes(
+    () => [shown(chat.messages), chat.status.get().isLoading],
+    [['question', 'version 99'], false],
+  );
+  assert.ok(device.bytes < 10_000, `${device.bytes} bytes`);
+  subscribe(view.messages);
+  await becomes(() => shown(view.messages).at(-1), 'version 99');
+  await cluster.call(
+    'DELETE',
+    `/messages/chat%2Fstreamed/${(await idsOf('chat/streamed')).at(-1)}`,
+  );
+  const newest = () => device.client.chats.get()[0].newest.text.slice(0, 10);
+  await becomes(
+    () => [shown(chat.messages)[1], shown(view.messages).at(-1), newest()],
+    Array(3).fill('version 98'),
+  );
+});
+
+test('a mention counts behind 99 later messages, until it is deleted', async () => {
+  const [live] = await member('buried');
+  const mentions = ({ client }) => client.chats.get().map((row) => [row.more, row.mentionedBy]);
+  await publish('chat/buried', ['@buried'], { mentions: ['buried'] });
+  await publish('chat/buried', numbers(300));
+  const fresh = await cluster.device('buried');
+  await becomes(() => [live, fresh].map(mentions), Array(2).fill([[true, ['zoe']]]));
+  await publish('chat/buried', [''], { deletes: (await idsOf('chat/buried'))[0] });
+  await becomes(() => [live, fresh].map(mentions), Array(2).fill([[true, []]]));
+  await publish('chat/buried', ['@buried'], {
+    edits: (await idsOf('chat/buried'))[0],
+    mentions: ['buried'],
+  });
+  const later = await cluster.device('buried');
+  await becomes(() => [live, later].map(mentions), Array(2).fill([[true, ['zoe']]]));
 });
 
 test('behind 22,000 reactions, views load a bounded number, and events are complete', async () => {

@@ -356,7 +356,7 @@ class Device {
         } else if (
           from === socket &&
           this.lacksFilters &&
-          /"(without_quiet|property)":/.test(packet.payload)
+          /"(without_quiet|without_superseded|property)":/.test(packet.payload)
         ) {
           const { request_id } = JSON.parse(packet.payload);
           const payload = JSON.stringify({ request_id, error: 'no filters', code: 'not_enabled' });
