@@ -58,10 +58,10 @@ def require_password(name: str, refusal: str) -> None:
 
 
 def begin_login(name: str) -> Json:
-    """The cookie names a row of the database, so that another device can end the login."""
+    """The cookie names a row of the database, so that another device can end the login. After its cookie has expired, a device names its previous login."""
     login = secrets.token_hex(16)
     with db():
-        db().execute("DELETE FROM logins WHERE id = ?", [session.get("login")])
+        db().execute("DELETE FROM logins WHERE id IN (?, ?)", [session.get("login"), str(given("previous"))])
         db().execute("INSERT INTO logins VALUES (?, ?)", [login, name])
         oldest = "SELECT id FROM logins WHERE user = ? ORDER BY rowid DESC LIMIT -1 OFFSET ?"
         db().execute(f"DELETE FROM logins WHERE id IN ({oldest})", [name, limits.LOGINS_MAX])
@@ -72,7 +72,7 @@ def begin_login(name: str) -> Json:
 
 @routes.get("/api/logins/<login>")
 def check_login(login: str) -> Json:
-    """Tells a device whose cookie has expired whether it must delete its copy of the chats. Without the cookie's signature, the id grants nothing."""
+    """Tells a device whose cookie has expired whether it must delete its copy of the chats. Without the cookie's signature, the id gives no access."""
     user_of(login)
     return {}
 

@@ -1,5 +1,6 @@
 """Chats and their members. The topic is chat/42 for a group, and chat/anna:ben for a one-to-one chat."""
 
+import hmac
 import json
 import secrets
 import time
@@ -31,10 +32,13 @@ def begin_chat() -> Json:
         chat = ":".join(users)
     else:
         limits.GROUPS.take(me())
-        # A counter would repeat after a restore of the database, and lead into an existing group.
-        chat = str(secrets.randbits(53))
+        # A retry has the same key. A counter would repeat after a restore of the database, and lead into an existing group.
+        seed = json.dumps(["group", me(), name, given("key") or secrets.token_hex()])
+        chat = str(int.from_bytes(hmac.digest(broker.KEY.encode(), seed.encode(), "sha256")) % 2**53)
+        if permissions.history(db(), me(), chat) != "all":
+            abort(409, "you have left this group")
         with db():
-            db().execute("INSERT INTO groups VALUES (?, ?)", [chat, name])
+            db().execute("INSERT OR IGNORE INTO groups VALUES (?, ?)", [chat, name])
     join(chat, set(users))
     return {"id": chat}
 
@@ -96,6 +100,7 @@ def join(chat: str, users: set[str]) -> None:
     memberships = [{"user": user, "history": permissions.history(db(), user, chat), **common, **options} for user, options in granted.items()]
     # If this process dies, or the broker does not respond, the job runs after the request has ended.
     with db():
+        db().execute("INSERT OR IGNORE INTO pairs SELECT ?1 WHERE instr(?1, ':')", [chat])
         jobs.add(db(), jobs.finish_join, chat, json.dumps(granted), due=time.time() + 2 * broker.RETRY_S)
     result = broker.call("POST", "/memberships", {"add": memberships})
     with db():

@@ -16,6 +16,7 @@ CREATE TABLE IF NOT EXISTS clients (id TEXT PRIMARY KEY, user TEXT NOT NULL REFE
 CREATE INDEX IF NOT EXISTS clients_of_user ON clients (user);
 CREATE INDEX IF NOT EXISTS clients_of_login ON clients (login);
 CREATE TABLE IF NOT EXISTS groups (id INTEGER PRIMARY KEY, name TEXT NOT NULL);
+CREATE TABLE IF NOT EXISTS pairs (chat TEXT PRIMARY KEY);
 -- The chats that a user has left at some time.
 CREATE TABLE IF NOT EXISTS departures (user TEXT REFERENCES users ON DELETE CASCADE, chat TEXT, PRIMARY KEY (user, chat));
 

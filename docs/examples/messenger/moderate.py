@@ -36,9 +36,9 @@ def execute(db: Connection, given: argparse.Namespace) -> None:
     if "user" in given and not permissions.has_account(db, given.user):
         sys.exit(f"There is nobody called {given.user}.")
     if "chat" in given:
-        is_group = db.execute("SELECT 1 FROM groups WHERE id = ?", [given.chat]).fetchone()
-        names = given.chat.split(":")
-        if not is_group and not (len(names) == 2 and given.user in names and names == sorted(names)):
+        known = "SELECT CAST(id AS TEXT) FROM groups UNION SELECT chat FROM pairs UNION SELECT chat FROM reports"
+        exists = db.execute(f"SELECT ? IN ({known})", [given.chat]).fetchone()[0]
+        if not exists or given.user not in (permissions.pair_of(given.chat) or [given.user]):
             sys.exit(f"There is no chat {given.chat}: give it as a report does, such as 42 or anna:ben.")
     match given.command:
         case "reports":

@@ -57,9 +57,14 @@ async function start() {
   openList(client);
   openAccount(client);
   reportReading(client);
+  // The second tick. A message that is read at once needs only the read marker.
+  client.chats.subscribe(() => setTimeout(() => client.chats.get().forEach(({ topic, unread }) => unread && client.chat(topic).markDelivered()), 500));
 
+  // A retry repeats the key, and so gets the same group.
+  let key = Math.random();
   on('#begin', 'submit', 'The chat is not created', async ({ target }) => {
-    location.hash = `chat/${(await ask('POST', '/api/chats', { name: target.elements.name.value })).id}`;
+    location.hash = `chat/${(await ask('POST', '/api/chats', { name: target.elements.name.value, key })).id}`;
+    key = Math.random();
     target.reset();
   });
 }

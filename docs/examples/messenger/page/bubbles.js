@@ -1,6 +1,6 @@
 // Turns the library's snapshots into the lines of a conversation.
 
-import { unreadBy } from '@magpiemq/chat';
+import { deliveredTo, readBy, unreadBy } from '@magpiemq/chat';
 import { isHidden, textOf } from './blocks.js';
 import { dayOf, isToday, make, timeOf, tinted } from './dom.js';
 import { explain } from './problems.js';
@@ -42,7 +42,8 @@ export function linesOf(chat, items, byId, firstUnread) {
       time,
       edited,
       reactions: reactionsOf(chat.topic, item),
-      readers: id && isMine && others.filter((member) => member.read >= id).map((member) => member.user),
+      readers: id && isMine && readBy(others, item).map((member) => member.user),
+      isDelivered: id && isMine && deliveredTo(others, item).length > 0,
       // A member who joined after the message does not count.
       waiting: id && isMine && isGroup(chat.topic) && unreadBy(others, item).length,
       problem: error && `${FAILED[kind]}: ${explain(error, REFUSED[kind])}`,
@@ -59,7 +60,7 @@ function reactionsOf(topic, { reactions = [], moreReactions }) {
   return shown.filter(({ users }) => users.length > 0);
 }
 
-export function drawLine({ key, divider, id, isFirst, isMine, isBlocked, sender, quote, quoted, mentionsMe, text, time, edited, reactions, readers, waiting, problem, isText }) {
+export function drawLine({ key, divider, id, isFirst, isMine, isBlocked, sender, quote, quoted, mentionsMe, text, time, edited, reactions, readers, isDelivered, waiting, problem, isText }) {
   if (divider) return make('li', { className: 'divider', id: key === 'new' ? key : '' }, divider);
   const button = (name, label, properties) => make('button', { name, ...properties }, label);
   const reaction = ({ emoji, users, more }) =>
@@ -71,7 +72,7 @@ export function drawLine({ key, divider, id, isFirst, isMine, isBlocked, sender,
     sender && tinted(make('span', { className: 'sender' }, sender), sender),
     quote && make('blockquote', {}, quote),
     make('span', { className: 'text' }, ...withLinks(text ?? '(This message cannot be shown.)')),
-    !problem && make('span', { className: 'about' }, edited && 'edited ', id ? timeOf(time) : 'sending…', readers && ' ', readers && receipt(readers), unreadCount),
+    !problem && make('span', { className: 'about' }, edited && 'edited ', id ? timeOf(time) : 'sending…', readers && ' ', readers && receipt(readers, isDelivered), unreadCount),
     reactions.length > 0 && make('div', { className: 'reactions' }, ...reactions.map(reaction)),
     problem && make('p', { className: 'problem' }, problem),
     problem && make('div', { className: 'choices' }, button('retry', 'Retry'), isText && button('revise', 'Change'), button('discard', 'Discard')),
@@ -83,9 +84,9 @@ export function drawLine({ key, divider, id, isFirst, isMine, isBlocked, sender,
   return line;
 }
 
-function receipt(readers) {
-  const title = readers.length ? `Read by ${readers.length > 5 ? `${readers.length} members` : readers.join(', ')}` : 'Sent';
-  return make('span', { className: readers.length ? 'receipt read' : 'receipt', role: 'img', title, ariaLabel: title }, readers.length ? '✓✓' : '✓');
+function receipt(readers, isDelivered) {
+  const title = readers.length ? `Read by ${readers.length > 5 ? `${readers.length} members` : readers.join(', ')}` : isDelivered ? 'Delivered' : 'Sent';
+  return make('span', { className: readers.length ? 'receipt read' : 'receipt', role: 'img', title, ariaLabel: title }, isDelivered ? '✓✓' : '✓');
 }
 
 function withLinks(text) {

@@ -28,6 +28,7 @@ export function openConversation(client, chat, composer, signal) {
   const shown = () => [...list.querySelectorAll('[data-id]')];
   const lineOf = (id) => shown().find((line) => line.dataset.id === id);
   const topOf = (line) => line.getBoundingClientRect().top - log.getBoundingClientRect().top;
+  const lastOnScreen = () => shown().findLast((line) => topOf(line) + 20 < log.clientHeight);
   const isOnline = () => client.status.get().state === 'online';
   const unreadAfter = () => client.chats.get().find(({ topic, unread }) => topic === chat.topic && unread > 0)?.read;
 
@@ -106,7 +107,7 @@ export function openConversation(client, chat, composer, signal) {
     isAtEnd = below < NEAR_END && !hasNewer && !goal;
     $('#to-end').hidden = below < NEAR_END && !hasNewer;
     if (goal || document.hidden) return;
-    const last = shown().findLast((line) => topOf(line) + 20 < log.clientHeight);
+    const last = lastOnScreen();
     if (last) chat.markRead(last.dataset.id);
     if (!isOnline() || isLoading || error) return;
     // The status reports a failure.
@@ -169,7 +170,7 @@ export function openConversation(client, chat, composer, signal) {
     event.preventDefault();
     const buttons = [...list.querySelectorAll('.more')];
     const at = buttons.indexOf(event.target);
-    (at < 0 ? buttons.at(-1) : buttons[at + step])?.focus();
+    (at < 0 ? lastOnScreen()?.querySelector('.more') : buttons[at + step])?.focus({ preventScroll: at < 0 });
   }
 
   // The field grows with its text, and a phone's keyboard takes space.

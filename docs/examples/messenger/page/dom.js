@@ -68,10 +68,12 @@ export function isConfirmed(warning, label) {
   return new Promise((resolve) => dialog.addEventListener('close', () => resolve(dialog.returnValue === 'yes'), { once: true }));
 }
 
-/** Runs an action, and shows its failure. */
+/** Runs an action, and shows its failure until a retry succeeds. */
 export async function attempt(failure, act) {
   try {
     await act();
+    for (const line of document.querySelectorAll('#problem span, dialog p.problem')) if (line.textContent.startsWith(`${failure}:`)) line.textContent = '';
+    if (!$('#problem span').textContent) $('#problem').hidden = true;
   } catch (error) {
     complain(`${failure}: ${explain(error)}`);
   }

@@ -9,7 +9,7 @@ function checkLastLogin() {
 }
 
 async function logIn({ target, submitter }) {
-  const { user, login } = await ask('POST', submitter.value, Object.fromEntries(new FormData(target)));
+  const { user, login } = await ask('POST', submitter.value, { ...Object.fromEntries(new FormData(target)), previous: localStorage.login });
   // Nothing would check the login of the previous user any more.
   if (localStorage.owner && localStorage.owner !== user) await forgetChats();
   Object.assign(localStorage, { owner: user, login });

@@ -181,8 +181,9 @@ def test_an_unchanged_badge_is_not_sent_and_an_unknown_phone_is_forgotten(group:
 
 def test_neither_leaving_nor_a_race_lifts_a_block_or_a_silence(group: Group, example: Example) -> None:
     reader, friend, troll = group.names
-    with pytest.raises(SystemExit, match="There is no chat"):
-        example.moderate.main(["silence", troll, group.topic])
+    for chat in (group.topic, f"0{group.chat}", f"{troll}:zz-nobody", ":".join(sorted([troll, friend]))):
+        with pytest.raises(SystemExit, match="There is no chat"):
+            example.moderate.main(["silence", troll, chat])
     example.moderate.main(["silence", troll, group.chat])
     group.logins[troll]("DELETE", f"/api/chats/{group.chat}/members/me", 200)
     assert troll not in group.may_publish(group.topic), "a silence adds a member who has left"

@@ -89,10 +89,10 @@ def test_two_devices_share_unread_counts_and_mutes_and_receipts_and_pushes_arriv
     for device in (phone, laptop):
         device.has_row("anna", "two", "2")
     wait_until("the phone is notified", 30, lambda: any(one.get("body") == "anna: two" for one in push.shown))
-    assert anna.contents(".receipt") == ["✓", "✓"], f"unread messages have the receipts {anna.contents('.receipt')}"
+    becomes("the second ticks", lambda: anna.contents(".receipt[title=Delivered]"), ["✓✓", "✓✓"])
     laptop.enter("anna")
     phone.has_row("anna", "two")
-    becomes("the receipts", lambda: anna.contents(".receipt"), ["✓✓", "✓✓"])
+    becomes("the receipts", lambda: anna.contents(".receipt.read"), ["✓✓", "✓✓"])
     laptop.press("Details")
     laptop.press("Mute for a day")
     becomes("the muted chats", lambda: phone.contents(".muted b"), ["anna"])
@@ -348,7 +348,7 @@ def test_with_200_chats_ten_messages_cost_under_10_kb_and_an_idle_page_only_ping
     for number in range(10):
         anna.write(f"short {number}")
         phone.ends_with(f"short {number}")
-    becomes("the receipts", lambda: set(anna.contents(".receipt")), {"✓✓"})
+    becomes("the receipts", lambda: anna.count(".receipt:not(.read)"), 0)
     time.sleep(2)
     traffic = phone.traffic()
     size = sum(size for _, size in traffic)

@@ -7,6 +7,7 @@ import contextlib
 import itertools
 import json
 import signal
+import sqlite3
 
 import pytest
 
@@ -164,6 +165,88 @@ def test_the_mention_of_a_blocked_user_does_not_light_up_a_muted_group(messenger
     desktop.has_row(group.name, "Blocked message", "1")
     group.say("@una", mentions=["una"])
     desktop.has_row(group.name, "vic: @una", "@ 2")
+
+
+def test_a_mention_in_a_muted_group_stays_behind_many_messages(messenger, group, desktop, phone):
+    group.mute()
+    phone.network(False)
+    group.say("@una", mentions=["una"])
+    messenger.publish(group.topic, ["later"] * 150, sender="vic")
+    phone.network(True)
+    for device in (desktop, phone):
+        device.has_row(group.name, "vic: later", "@ 99+")
+
+
+@pytest.mark.parametrize("width", [390, 1280])
+def test_neither_cancelling_a_reply_nor_an_arrow_key_marks_unseen_messages(messenger, group, phone, width):
+    phone.resize(width)
+    messenger.publish(group.topic, [f"line {number}" for number in range(45)], sender="vic")
+    phone.has_row(group.name, "vic: line 44", "45")
+    phone.enter(group.name)
+    phone.shows("line 0")
+    phone.act("line 0", "Reply")
+    phone.see("Replying to")
+    phone.evaluate("""{
+      const [jump, cancel] = ['#to-end', '#mode button'].map((selector) => document.querySelector(selector).getBoundingClientRect());
+      if (!jump.height || jump.bottom > cancel.top) throw new Error('the button to the end is hidden, or covers Cancel');
+    }""")
+    phone.click("#mode button")
+    phone.evaluate("document.querySelector('#log').focus()")
+    phone.key("ArrowDown")
+    phone.wait_until_quiet()
+    assert "line 0" in phone.on_screen() and group.row()["unread"] >= 45 - len(phone.on_screen())
+    phone.resize(1280)
+
+
+def test_a_reader_is_whoever_could_see_the_message(messenger, people, desktop, vic):
+    def titles():
+        return vic.evaluate("[...document.querySelectorAll('.receipt')].map((tick) => tick.title)")
+
+    name = f"Group {next(NUMBERS)}"
+    chat = vic.begin(name).removeprefix("chat/")
+    vic.write("before the join")
+    vic.ends_with("before the join")
+    people["vic"].ask("POST", f"/api/chats/{chat}/members", names=["una"])
+    desktop.enter(name)
+    becomes("the receipts", titles, ["Read by una"])
+    desktop.evaluate("location.hash = ''")
+    people["una"].ask("DELETE", f"/api/chats/{chat}/members/me")
+    vic.write("while she is away")
+    vic.ends_with("while she is away")
+    people["vic"].ask("POST", f"/api/chats/{chat}/members", names=["una"])
+    vic.write("after her return")
+    desktop.has_row(name, "vic: after her return", "1")
+    desktop.enter(name)
+    becomes("the receipts", lambda: titles()[1:], ["Sent", "Read by una"])
+
+
+def test_a_lost_answer_creates_no_second_group_and_its_error_goes_with_the_retry(messenger, desktop):
+    before = len(messenger.api.chats("una")["chats"])
+    desktop.evaluate("{ const real = fetch; fetch = (...given) => given[0] === '/api/chats' ? (fetch = real, real(...given).then(() => Promise.reject())) : real(...given); } null")
+    desktop.fill("Name of a new chat", "Only once")
+    desktop.press("Begin")
+    desktop.see("The chat is not created")
+    desktop.press("Begin")
+    becomes("the title", lambda: desktop.contents("#title"), ["Only once"])
+    becomes("the errors", lambda: desktop.count("#problem:visible"), 0)
+    assert len(messenger.api.chats("una")["chats"]) == before + 1
+
+
+def test_a_logout_ends_the_login_whose_cookie_has_expired(messenger):
+    Person(messenger, "expired")
+    with contextlib.closing(Device(messenger.url)) as device:
+        device.resize(390)
+        device.log_in("expired")
+        device.evaluate("fetch('/api/push', {method: 'PUT', headers: {'Content-Type': 'application/json'}, body: '{\"address\": \"old\"}'}).then((answer) => answer.status)")
+        with contextlib.closing(sqlite3.connect(messenger.home / "messenger.db")) as database:
+            addresses = "SELECT address FROM push_addresses WHERE user = 'expired'"
+            assert database.execute(addresses).fetchall() == [("old",)]
+            device.forgetCookies()
+            device.reload()
+            device.log_in("expired")
+            device.press("Log out")
+            device.see("Sign up")
+            assert database.execute(addresses).fetchall() == []
 
 
 def test_a_double_click_or_a_second_enter_acts_once(messenger):
