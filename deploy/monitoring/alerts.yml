@@ -359,6 +359,31 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} has memberships but no ACL rule, so every user can read and write every group. Add a narrow rule"
+      - alert: MagpieSlowHistoryRequests
+        expr: histogram_quantile(0.99, sum by (job, kind, le) (rate(magpie_history_request_duration_seconds_bucket[5m]))) > 2.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Requests of the kind {{ $labels.kind }} take over 2.5 s in {{ $labels.job }}. Check the nodes' disks and CPU, and history.concurrent_reads"
+      - alert: MagpieHistoryRequestsFailing
+        expr: >-
+          sum by (job) (rate(magpie_history_requests_total{outcome="unavailable"}[5m]))
+          / sum by (job) (rate(magpie_history_requests_total[5m])) > 0.05
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests for history and chats fail in {{ $labels.job }}. Run magpie ctl status"
+      - alert: MagpiePushLagging
+        expr: max by (job) (max_over_time(magpie_push_lag_seconds[1m])) > 30
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The push events of {{ $labels.job }} are over 30 s late. Run magpie ctl status, and look for a partition without a leader or a busy node"
+      - alert: MagpieMembershipsRefused
+        expr: sum by (job) (increase(magpie_memberships_refused_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Users of {{ $labels.job }} cannot join groups. Run magpie ctl alarms for the limit, and the user if it is one user's"
       - alert: MagpieApiKeyExpires
         expr: max by (job) (magpie_api_keys_expiring) > 0
         labels: {severity: warning}

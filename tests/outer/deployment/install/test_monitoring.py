@@ -43,6 +43,8 @@ def test_the_dashboard_finds_its_metrics(magpie):
             for client in clients:
                 client.publish("watched", b"x", 1)
                 client.publish("watched", b"x", 0)
+                client.publish("$history/watched", b"{}", 0)
+            cluster.nodes[0].api.get("/status")
             silent.clear()
             silent.update((title, query) for title, query in queries if not ask(server, query))
             return not silent

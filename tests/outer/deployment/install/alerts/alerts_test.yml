@@ -371,3 +371,38 @@ tests:
         exp_alerts:
           - exp_labels: {job: m, instance: b, severity: critical}
             exp_annotations: {summary: "b is not ready and refuses clients. Its /readyz gives the reason"}
+  - name: a messenger in trouble
+    interval: 1m
+    input_series:
+      - {series: 'magpie_history_requests_total{job="magpie",instance="a",outcome="ok"}', values: '0+90x30'}
+      - {series: 'magpie_history_requests_total{job="magpie",instance="a",outcome="unavailable"}', values: '0x10 0+10x20'}
+      - {series: 'magpie_history_request_duration_seconds_bucket{job="magpie",instance="a",kind="chats",le="2.5"}', values: '0+90x30'}
+      - {series: 'magpie_history_request_duration_seconds_bucket{job="magpie",instance="a",kind="chats",le="10"}', values: '0+100x30'}
+      - {series: 'magpie_history_request_duration_seconds_bucket{job="magpie",instance="a",kind="chats",le="+Inf"}', values: '0+100x30'}
+      - {series: 'magpie_push_lag_seconds{job="magpie",instance="a",partition="0"}', values: '0 40 0x8 40x20'}
+      - {series: 'magpie_memberships_refused_total{job="magpie",instance="a"}', values: '0x25 1x5'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: MagpieHistoryRequestsFailing, exp_alerts: []}
+      - {eval_time: 9m, alertname: MagpieSlowHistoryRequests, exp_alerts: []}
+      - {eval_time: 9m, alertname: MagpiePushLagging, exp_alerts: []}
+      - {eval_time: 9m, alertname: MagpieMembershipsRefused, exp_alerts: []}
+      - eval_time: 30m
+        alertname: MagpieHistoryRequestsFailing
+        exp_alerts:
+          - exp_labels: {job: magpie, severity: critical}
+            exp_annotations: {summary: "10% of the requests for history and chats fail in magpie. Run magpie ctl status"}
+      - eval_time: 30m
+        alertname: MagpieSlowHistoryRequests
+        exp_alerts:
+          - exp_labels: {job: magpie, kind: chats, severity: warning}
+            exp_annotations: {summary: "Requests of the kind chats take over 2.5 s in magpie. Check the nodes' disks and CPU, and history.concurrent_reads"}
+      - eval_time: 30m
+        alertname: MagpiePushLagging
+        exp_alerts:
+          - exp_labels: {job: magpie, severity: warning}
+            exp_annotations: {summary: "The push events of magpie are over 30 s late. Run magpie ctl status, and look for a partition without a leader or a busy node"}
+      - eval_time: 30m
+        alertname: MagpieMembershipsRefused
+        exp_alerts:
+          - exp_labels: {job: magpie, severity: warning}
+            exp_annotations: {summary: "Users of magpie cannot join groups. Run magpie ctl alarms for the limit, and the user if it is one user's"}
