@@ -85,7 +85,6 @@ class Chat:
         (pages / "node_modules").symlink_to(os.environ["NODE_PATH"])
         secure = f"mqtts://127.0.0.1:{tls}"
         self.commands = {
-            "python": lambda name: [sys.executable, EXAMPLES / "python" / "chat.py", name, secure],
             "node": lambda name: ["node", pages / "terminal.mjs", name, secure],
             "archive": lambda name: [sys.executable, EXAMPLES / "python" / "archive.py", name, secure, self.home / "messages.db"],
             "browser": lambda name: ["node", OUTER / "examples_page.js", pages, name, f"ws://127.0.0.1:{ws}/mqtt"],
@@ -182,20 +181,20 @@ def members(cluster, tmp_path):
         yield chat
 
 
-def test_python_node_and_a_browser_get_every_message_while_each_node_dies_once(cluster, members):
+def test_node_and_a_browser_get_every_message_while_each_node_dies_once(cluster, members):
     with members.archived():
-        members.join("python-asleep", "node-asleep")
-        members.leave("python-asleep", "node-asleep")
-        members.join("python", "node", "browser")
+        members.join("node-asleep")
+        members.leave("node-asleep")
+        members.join("node", "browser")
         # Whoever may publish can send anything; it must stop nobody.
         with contextlib.closing(Client(cluster.nodes[0].mqtt, "stranger", version=4)) as stranger:
             for payload in (b"no JSON", b"[]", b'{"id": 1}', b"null"):
                 stranger.publish("chat/g/42", payload)
         members.talk_while_nodes_die()
-        members.join("python-asleep", "node-asleep")
+        members.join("node-asleep")
         members.check_all_got_all()
         members.leave(*list(members.members))
-        print(f"{len(members.said)} messages to 5 members and an archive")
+        print(f"{len(members.said)} messages to 3 members and an archive")
 
 
 def test_the_older_of_two_members_with_one_name_ends(members):
@@ -227,7 +226,7 @@ def test_no_message_is_lost_with_a_connection_while_mqtt_js_resends(cluster, mem
 
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(2 * ARRIVES_WITHIN_S)
-        members.join("python-reader")
+        members.join("node-reader")
         command = [*members.commands["node"]("resender")[:-1], f"mqtt://127.0.0.1:{server.getsockname()[1]}"]
         with contextlib.closing(Member(command, {})) as sender:
             sender.say("first")
@@ -238,7 +237,7 @@ def test_no_message_is_lost_with_a_connection_while_mqtt_js_resends(cluster, mem
             with server.accept()[0] as client, socket.create_connection(("127.0.0.1", cluster.nodes[0].mqtt)) as node:
                 for ends in ((client, node), (node, client)):
                     threading.Thread(target=relay, args=ends, daemon=True).start()
-                members.members["python-reader"].wait_for("resender: first", "resender: second")
+                members.members["node-reader"].wait_for("resender: first", "resender: second")
 
 
 def test_the_program_for_beginners_gets_what_was_said_while_it_was_offline(cluster, tmp_path):

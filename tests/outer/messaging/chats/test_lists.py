@@ -11,6 +11,7 @@ import pytest
 from kit.chats import ask, device, marker_path, take
 from kit.cluster import Cluster
 from kit.mqtt.blocking import Client
+from report import wait_until
 
 pytestmark = pytest.mark.default
 
@@ -134,3 +135,14 @@ def test_bad_input_changes_nothing(cluster: Cluster) -> None:
     assert ask(phone, after="x")["field"] == "after"
     assert ask(Client(node.mqtt, "anonymous", 4))["code"] == "not_authorized"
     assert stable(ask(phone)["chats"]) == before
+
+
+def test_an_alarm_names_the_user_whose_join_is_refused(cluster: Cluster) -> None:
+    first, second, _ = cluster.nodes
+    first.ctl("settings", "set", "cluster.user_memberships_max", 1, "--yes")
+    try:
+        wait_until("a join is refused", 30, lambda: second.api.call("POST", "/memberships", {"add": [{"user": "full-bot", "filter": f"chat/{time.time_ns()}"}]})["refused"])
+    finally:
+        first.ctl("settings", "unset", "cluster.user_memberships_max", "--yes")
+    (alarm,) = (it for it in first.api.alarms() if it["subject"] == "cluster.user_memberships_max")
+    assert alarm["kind"] == "limit_nearly_reached" and '"full-bot"' in alarm["text"]
