@@ -89,6 +89,8 @@ def offline_worker(node: Node, name: str, subscription: str, qos: int = 1) -> No
     client = Client(node.mqtt, name, clean=False, properties=packets.session_expiry(600))
     client.subscribe(subscription, qos=qos)
     client.disconnect()
+    # Until the group's leader knows of the disconnect, it assigns jobs to the worker.
+    await_group(node, subscription, online=0)
 
 
 def test_an_erased_letter_no_longer_holds_back_its_topic(cluster: Cluster) -> None:

@@ -42,7 +42,7 @@ const ABANDONED: u64 = 5;
 const SILENT_FOR: Duration = Duration::from_secs(6);
 const SETTLED_WITHIN: Duration = Duration::from_secs(80);
 
-/// What the workers and the receiver do, and have done.
+/// The state of the workers and the receiver.
 #[derive(Default)]
 struct Seen {
     is_repaired: bool,

@@ -20,7 +20,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(140);
 /// Some letters, and the position of the next page.
 type LetterPage = (Vec<SinkLetter>, Option<u64>);
 
-/// What to do with the oldest dead letters.
+/// An order for the oldest dead letters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LetterOrder {
     /// Send them again, and stop at one that fails.

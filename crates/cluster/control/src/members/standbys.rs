@@ -14,7 +14,7 @@ use crate::proto;
 /// A standby is behind from this lag on, or if its lag is unknown for as long.
 pub(crate) const LAG_MAX: Duration = Duration::from_secs(30);
 
-/// What a standby has found out about its own copy.
+/// A standby's knowledge of its own copy.
 #[derive(Default)]
 pub(crate) struct Completeness {
     /// It has everything that was committed before this time.

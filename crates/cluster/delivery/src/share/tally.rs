@@ -51,7 +51,7 @@ impl Tally {
         }
         self.after = after;
         self.upto = self.upto.max(after);
-        // A limit evicts the oldest messages, also while the range stands still.
+        // A limit evicts the oldest messages, even if the range does not move.
         let is_intact = |first: Position| first > after && index.published_ms(first).is_some();
         while let Some(front) = self.buckets.front_mut()
             && !front.first.is_some_and(is_intact)

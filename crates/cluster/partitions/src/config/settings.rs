@@ -251,8 +251,8 @@ magpie_config::settings! {
         #[serde(with = "humantime_serde")]
         #[setting(ClusterWide)]
         pub share_ack_timeout: Duration = Duration::ZERO,
-        /// The most bytes of dead letters of shared subscriptions in each partition, and at most a quarter
-        /// of its share of `message_hold_bytes`. Messages that members refuse may take half, and further
+        /// The most bytes of dead letters of shared subscriptions in each partition, and at most a
+        /// quarter of its share of `message_hold_bytes`. Messages that members refuse may take half, and further
         /// ones are discarded. Beyond the limit, a message that ends connections is redelivered.
         #[setting(ClusterWide)]
         pub share_dead_letter_bytes: ByteSize = ByteSize::mib(64),

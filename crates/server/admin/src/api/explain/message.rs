@@ -39,7 +39,7 @@ pub struct MessageParams {
     pub id: String,
 }
 
-/// What is known about one user and one message.
+/// The facts about one user and one message.
 #[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct MessageExplanation {
