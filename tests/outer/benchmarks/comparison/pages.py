@@ -102,10 +102,18 @@ def write(brokers: list[Broker], results: Results, method: str) -> None:
     for scenario in scenarios.EVERYDAY:
         for figures in filter(None, (results.get((scenario, it.name)) for it in brokers)):
             figures["is_on_time"] = figures["rate"] >= KEPT_UP * (scenario.rate or 0)
-    texts = blocks(brokers, results, method)
-    for page in (ROOT / name for name in PAGES):
-        page.write_text(BLOCK.sub(lambda found: f"{found[1]}{texts[found[2]]}\n{found[3]}", page.read_text(encoding="utf-8")), encoding="utf-8")
+    fill(blocks(brokers, results, method))
     plot([it for it in brokers if it.name != PGO], results)
+
+
+def fill(texts: dict[str, str]) -> None:
+    """Replaces the blocks with these names."""
+
+    def replace(found: re.Match[str]) -> str:
+        return f"{found[1]}{texts[found[2]]}\n{found[3]}" if found[2] in texts else found[0]
+
+    for page in (ROOT / name for name in PAGES):
+        page.write_text(BLOCK.sub(replace, page.read_text(encoding="utf-8")), encoding="utf-8")
 
 
 def plot(brokers: list[Broker], results: Results) -> None:
