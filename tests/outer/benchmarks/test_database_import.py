@@ -1,6 +1,6 @@
 """Measures `magpie import` beside PostgreSQL's COPY and indexes, at a tenth and at the full size.
 
-The tables are those of docs/guides/database.md, with a chat for every ten messages. Sampled users
+The tables are those of docs/guides/import-chats.md, with a chat for every ten messages. Sampled users
 must see in the restored node what SQL gives. A million messages take up to 2 GB in $TMPDIR.
 """
 

@@ -285,7 +285,7 @@ def test_clients_are_served_without_a_node_which_then_returns_with_its_pinned_id
 
 def test_the_guides_steps_by_hand_give_files_that_the_service_user_can_use(site):
     desk = site.machines["desk"]
-    for commands in manual.blocks("guides/tls.md", "sh", "Create a CA and certificates") + manual.blocks("guides/rotation.md", "sh", "Create the secrets"):
+    for commands in manual.blocks("guides/tls.md", "sh", "Create a CA and certificates") + manual.blocks("guides/secrets.md", "sh", "Create the secrets"):
         desk.run(f"set -e; cd /root; umask 077\n{commands.removeprefix('sudo ')}")
     secrets = 'cluster_secret_file = "/etc/magpie/cluster-secret"\napi_token_file = "/etc/magpie/api-token"\ncluster_advertise = "node1:7883"\n'
     desk.run("cat >>/etc/magpie/magpie.toml", stdin=secrets + "".join(manual.blocks("guides/tls.md", "toml")))

@@ -8,5 +8,5 @@ def etc(node):
 
 
 def write_settings(node, *more):
-    text = "".join([*manual.blocks("guides/rotation.md", "toml", "Cluster secret"), *more])
+    text = "".join([*manual.blocks("guides/secrets.md", "toml", "Cluster secret"), *more])
     (etc(node) / "magpie.toml").write_text(text.replace("/etc/magpie", str(etc(node))))

@@ -27,7 +27,7 @@ def logs(node, text, action):
 
 def run_block(node, number):
     """Runs the first or the second block of commands on a node, and returns its exit code. The stand-in for `systemctl reload` waits for the reload."""
-    commands = manual.blocks("guides/rotation.md", "sh", "Cluster secret")[number].replace("/etc/magpie", str(etc(node)))
+    commands = manual.blocks("guides/secrets.md", "sh", "Cluster secret")[number].replace("/etc/magpie", str(etc(node)))
     functions = f"""
         magpie() {{ '{node.magpie}' "$@"; }}
         reloads() {{ grep -c 'reloaded the cluster secret' '{node.log}'; }}

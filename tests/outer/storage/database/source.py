@@ -14,7 +14,7 @@ from kit.programs import output
 from storage.sinks.postgres import Postgres
 
 HERE = Path(__file__).resolve().parent
-GUIDE = "guides/database.md"
+GUIDE = "guides/import-chats.md"
 SHARDS = 2
 
 INDEXES = """

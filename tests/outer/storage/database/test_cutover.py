@@ -1,4 +1,4 @@
-"""Runs every block of docs/guides/database.md as it is printed, with PostgreSQL and three nodes."""
+"""Runs every block of docs/guides/import-chats.md as it is printed, with PostgreSQL and three nodes."""
 
 import contextlib
 import json
