@@ -1,4 +1,4 @@
-//! The publish path uses the messenger only at the points that docs/developers/features.md lists.
+//! The publish path uses the messenger only at the points that docs/ARCHITECTURE.md lists.
 //!
 //! A name belongs to the messenger if it is imported or re-exported from a module `chats`, or if it
 //! contains one of [`TERMS`]. The terms find the fields and methods that need no import.
@@ -58,14 +58,14 @@ type Point = (String, String, String);
 
 #[test]
 fn the_publish_path_uses_the_messenger_only_at_the_listed_points() {
-    let page = fs::read_to_string(root().join("docs/developers/features.md")).expect("the page");
+    let page = fs::read_to_string(root().join("docs/ARCHITECTURE.md")).expect("the page");
     let listed = listed_points(&page);
     let used = used_points();
     let new = used.difference(&listed).map(|it| format!("new: {it:?}"));
     let gone = listed.difference(&used).map(|it| format!("gone: {it:?}"));
     fail_on(
         &Vec::from_iter(new.chain(gone)),
-        "see docs/developers/features.md#where-the-messenger-ends",
+        "see docs/ARCHITECTURE.md#where-the-messenger-ends",
     );
 }
 
