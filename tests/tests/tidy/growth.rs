@@ -1,4 +1,6 @@
 //! The generator of costs grows whatever the manual's limits let grow, or says why it does not.
+//!
+//! Its list may have further limits: the manual shows only those with a setting or an error code.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -25,8 +27,8 @@ fn every_limit_has_a_dimension_or_a_reason() {
     let limits = limits(&read("docs/reference/limits.md"));
     assert!(limits.contains("API keys"), "the limits were not found");
     fail_on(
-        &Vec::from_iter(limits.symmetric_difference(&listed).cloned()),
-        "these are in only one of docs/reference/limits.md and tests/simulation/growth/limits.txt",
+        &Vec::from_iter(limits.difference(&listed).cloned()),
+        "these limits of docs/reference/limits.md are missing in tests/simulation/growth/limits.txt",
     );
 }
 
