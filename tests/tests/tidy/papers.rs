@@ -1,25 +1,112 @@
-//! The documentation: ADR numbers, the changelog, and links.
+//! The documentation: its length, ADR numbers and citations, the changelog, and links.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use super::tree::{fail_on, files, root, short_path, sources};
 
+const ADR_INDEX: &str = "docs/adr/README.md";
+
 #[test]
-fn decisions_are_numbered_without_gaps() {
-    let mut names: Vec<String> = files()
-        .into_iter()
-        .filter_map(|file| file.path.strip_prefix("docs/adr/").map(str::to_owned))
-        .filter(|name| name != "README.md")
-        .collect();
-    names.sort();
-    for (number, name) in names.iter().enumerate() {
-        let expected = format!("{:04}-", number + 1);
-        assert!(
-            name.starts_with(&expected) && name.ends_with(".md"),
-            "docs/adr/{name} should begin with {expected}"
-        );
+fn every_adr_number_is_a_listed_record_or_retired() {
+    let adrs = Adrs::read();
+    let mut faults = Vec::new();
+    let mut numbers = Vec::new();
+    for path in &adrs.records {
+        match record_number(path) {
+            Some(number) => numbers.push(number),
+            None => faults.push(format!("{path} is not named NNNN-title.md")),
+        }
+        if !adrs.listed.contains(path) {
+            faults.push(format!("the index does not list {path}"));
+        }
     }
+    for (number, successor) in &adrs.retired {
+        numbers.push(*number);
+        if !adrs.records.contains(successor) {
+            faults.push(format!("the successor of {number} is no record"));
+        }
+    }
+    let highest = numbers.iter().max().expect("there are records");
+    for number in 1..=*highest {
+        let uses = numbers.iter().filter(|used| **used == number).count();
+        if uses != 1 {
+            faults.push(format!("{number} is a record or retired {uses} times"));
+        }
+    }
+    fail_on(&faults, "docs/adr disagrees with its index");
+}
+
+#[test]
+fn citations_name_current_adrs() {
+    let adrs = Adrs::read();
+    let current: BTreeSet<u32> = adrs
+        .records
+        .iter()
+        .filter_map(|path| record_number(path))
+        .collect();
+    let mut outdated = Vec::new();
+    for file in files().iter().filter(|file| file.path != ADR_INDEX) {
+        for number in citations(&file.text).difference(&current) {
+            let remedy = match adrs.retired.iter().find(|(old, _)| old == number) {
+                Some((_, successor)) => format!("is retired, cite {successor}"),
+                None => "does not exist".to_owned(),
+            };
+            outdated.push(format!("{}: ADR {number} {remedy}", file.path));
+        }
+    }
+    fail_on(&outdated, "citations of ADRs that are not current");
+}
+
+#[test]
+fn citations_are_found_in_lists_links_and_wrapped_comments() {
+    // The placeholders keep these examples from being citations themselves.
+    let check = |text: &str, expected: &[u32]| {
+        let text = text.replace("XYZ", "ADR").replace("xyz", "adr");
+        assert_eq!(Vec::from_iter(citations(&text)), expected, "{text}");
+    };
+    check("(XYZ 49, XYZ 82).", &[49, 82]);
+    check("XYZs 7, 12 and 103 have 4 reasons", &[7, 12, 103]);
+    check("XYZs 7, 12, and 103. 4 remain", &[7, 12, 103]);
+    check("//! See XYZs 64\n//! and 83.", &[64, 83]);
+    check("# See XYZ\n# 18.", &[18]);
+    check("XYZs [33](0033-a.md) and [36](0036-b.md)", &[33, 36]);
+    check("(docs/xyz/0041), docs/xyz/0003-log", &[3, 41]);
+    check("XYZ 5 and 6 nodes", &[5]);
+    check(
+        "an XYZ, the XYZs 25,000 words, QUXYZ 9, docs/xyz/README",
+        &[],
+    );
+}
+
+#[test]
+fn the_documentation_stays_short() {
+    let mut manual = 0;
+    let mut adrs = 0;
+    let mut changelog = 0;
+    for file in files().iter().filter(|file| file.path.ends_with(".md")) {
+        let path = file.path.as_str();
+        let words = file.text.split_whitespace().count();
+        let is_page = path.starts_with("docs/") && !path.starts_with("docs/examples/");
+        if path.starts_with("docs/adr/") {
+            adrs += words;
+        } else if is_page || path == "README.md" {
+            manual += words;
+        } else if path == "CHANGELOG.md" {
+            changelog += words;
+        }
+    }
+    let budgets = [
+        ("the manual", manual, 90_000),
+        ("the ADRs", adrs, 25_000),
+        ("the changelog", changelog, 5_000),
+    ];
+    let too_long: Vec<String> = budgets
+        .into_iter()
+        .filter(|(_, words, words_max)| words > words_max)
+        .map(|(part, words, words_max)| format!("{part}: {words} words, at most {words_max}"))
+        .collect();
+    fail_on(&too_long, "cut the facts that a reader needs least");
 }
 
 #[test]
@@ -46,11 +133,10 @@ fn links_and_their_anchors_exist() {
     fail_on(&dead, "dead links");
 }
 
-/// The pages write `crates/server/broker/src/publish.rs` as `broker/publish.rs`.
+/// The page writes `crates/server/broker/src/publish.rs` as `broker/publish.rs`.
 #[test]
 fn source_files_named_in_the_architecture_pages_exist() {
-    let read = |path| fs::read_to_string(root().join(path)).expect(path);
-    let text = read("docs/ARCHITECTURE.md") + &read("docs/developers/features.md");
+    let text = fs::read_to_string(root().join("docs/ARCHITECTURE.md")).expect("ARCHITECTURE.md");
     let sources: Vec<String> = sources().map(|file| short_path(&file.path)).collect();
     let missing: Vec<String> = text
         .split('`')
@@ -58,7 +144,7 @@ fn source_files_named_in_the_architecture_pages_exist() {
         .filter(|word| word.contains('/') && !sources.iter().any(|path| path == word))
         .map(str::to_owned)
         .collect();
-    fail_on(&missing, "the architecture pages name missing files");
+    fail_on(&missing, "the architecture page names missing files");
 }
 
 #[test]
@@ -109,6 +195,106 @@ fn anchors_and_links_are_read_as_on_github() {
     assert_eq!(page.anchors, anchors.map(str::to_owned).into());
     let links = [("x/y/b.md", "c"), ("a.md", ""), ("x/y/z.md", "x")];
     assert_eq!(page.links, links.map(|(a, b)| (a.to_owned(), b.to_owned())));
+}
+
+/// The files in `docs/adr`, and what their index says. All paths are from the root.
+struct Adrs {
+    records: BTreeSet<String>,
+    /// The files that the index links above its retired numbers.
+    listed: BTreeSet<String>,
+    /// Each retired number, with the path of its successor.
+    retired: Vec<(u32, String)>,
+}
+
+impl Adrs {
+    fn read() -> Self {
+        let index = fs::read_to_string(root().join(ADR_INDEX)).expect(ADR_INDEX);
+        let (list, table) = index
+            .split_once("\n## Retired numbers\n")
+            .expect("the index ends with the retired numbers");
+        let records = files()
+            .into_iter()
+            .map(|file| file.path)
+            .filter(|path| path.starts_with("docs/adr/") && path != ADR_INDEX)
+            .collect();
+        let links = Page::parse(ADR_INDEX, list).links;
+        let listed = links.into_iter().map(|(target, _)| target).collect();
+        let mut retired = Vec::new();
+        // The table's first two lines are its head.
+        for row in table.lines().filter(|line| line.starts_with('|')).skip(2) {
+            let links = Page::parse(ADR_INDEX, row).links;
+            let [(successor, _)] = links.as_slice() else {
+                panic!("this row must link one successor: {row}");
+            };
+            for number in row.split('|').nth(1).unwrap_or_default().split(',') {
+                retired.push((number.trim().parse().expect(row), successor.clone()));
+            }
+        }
+        Self {
+            records,
+            listed,
+            retired,
+        }
+    }
+}
+
+fn record_number(path: &str) -> Option<u32> {
+    let name = path.strip_prefix("docs/adr/")?.strip_suffix(".md")?;
+    let (digits, _title) = name.split_once('-')?;
+    if digits.len() != 4 {
+        return None;
+    }
+    digits.parse().ok()
+}
+
+/// The numbers that `text` cites as "ADR n", "ADRs n, m and k" or "docs/adr/NNNN".
+fn citations(text: &str) -> BTreeSet<u32> {
+    let in_paths = text.split("docs/adr/").skip(1);
+    let mut numbers: BTreeSet<u32> = in_paths.filter_map(leading_number).collect();
+    for (start, _) in text.match_indices("ADR") {
+        if text[..start].ends_with(char::is_alphanumeric) {
+            continue;
+        }
+        // A citation may continue on the next line of a comment.
+        let mut words = text[start..]
+            .split_whitespace()
+            .filter(|word| !["//", "///", "//!", "#", "*"].contains(word));
+        match words.next() {
+            Some("ADR") => numbers.extend(words.next().and_then(leading_number)),
+            Some("ADRs") => numbers.extend(listed_numbers(words)),
+            _ => {}
+        }
+    }
+    numbers
+}
+
+/// The numbers of a list such as "7, 12 and 103" at the start of `words`.
+fn listed_numbers<'a>(words: impl Iterator<Item = &'a str>) -> Vec<u32> {
+    let mut numbers = Vec::new();
+    let mut expects_number = true;
+    for word in words {
+        if word == "and" && !numbers.is_empty() {
+            expects_number = true;
+            continue;
+        }
+        match leading_number(word) {
+            Some(number) if expects_number => numbers.push(number),
+            _ => break,
+        }
+        expects_number = word.ends_with(',');
+    }
+    numbers
+}
+
+/// The number that begins `text` or its link. An amount such as "25,000" is no ADR's number.
+fn leading_number(text: &str) -> Option<u32> {
+    let text = text.trim_start_matches('[');
+    let rest = text.trim_start_matches(|c: char| c.is_ascii_digit());
+    let after_comma = rest.strip_prefix(',').unwrap_or_default();
+    if after_comma.starts_with(|c: char| c.is_ascii_digit()) {
+        return None;
+    }
+    text.strip_suffix(rest)?.parse().ok()
 }
 
 /// All Markdown files, by their path from the root.
