@@ -1,4 +1,4 @@
-//! Every numbered rule of MQTT, where it is enforced, and which test shows it: `docs/reference/conformance.md`.
+//! Every numbered rule of MQTT, where it is enforced, and which test shows it: `tests/conformance/README.md`.
 //!
 //! The rules are in `tests/conformance/`; the places are found by their citations in the sources, so that nobody keeps
 //! a list of them.
@@ -13,10 +13,11 @@ use self::citations::Citations;
 use self::rules::{Lacks, Rulebook};
 use super::tree::{fail_on, root};
 
-/// How many rules of each version may not be met yet. Lower it with each that is. Raise it only for a deviation that an ADR decides.
+/// How many rules of each version the broker may deviate from. Lower it with each rule that is met.
+/// Raise it only for a deviation that an ADR decides.
 const MISSING_MAX: [(&str, usize); 2] = [("3.1.1", 7), ("5.0", 7)];
 
-const PAGE: &str = "docs/reference/conformance.md";
+const PAGE: &str = "tests/conformance/README.md";
 
 /// To be set to write the page anew.
 const WRITE: &str = "MAGPIE_WRITE_DOCS";
@@ -83,6 +84,26 @@ fn what_is_missing_becomes_less() {
             book.version
         );
     }
+}
+
+#[test]
+fn the_manual_names_every_deviation() {
+    let page = fs::read_to_string(root().join("docs/reference/mqtt.md")).expect("the page");
+    let (_, section) = page.split_once("## Deviations").expect("the section");
+    let (by_design, not_met) = section.split_once("not met").expect("the second list");
+    let book = Rulebook::all().pop().expect("MQTT 5.0 comes last");
+    let mut unnamed = Vec::new();
+    for missing in &book.missing {
+        let list = if missing.by_design {
+            by_design
+        } else {
+            not_met
+        };
+        if !list.contains(&missing.id) {
+            unnamed.push(missing.id.clone());
+        }
+    }
+    fail_on(&unnamed, "docs/reference/mqtt.md lacks these deviations");
 }
 
 /// The counts are those of the standards' appendices.

@@ -96,27 +96,41 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 }
 
 fn page() -> String {
-    let mut metrics = Vec::from_iter(magpie_metrics::all());
-    metrics.sort_by_key(|metric| metric.name);
-    let rows: String = metrics.into_iter().map(row).collect();
-    format!(
+    let mut page = format!(
         "# Metrics
 
 <!-- Generated from the declarations in crates/base/metrics: {COMMAND} -->
 
-Every node serves its metrics at `http://HOST:9883/metrics` in the Prometheus text format, without an API token. Counters start at 0 with the process, except
-`magpie_raft_committed_entries_total`. For \"a partition that this node leads\", the sum over all nodes is the value for the cluster. The label `group` is
-`control` or the number of a partition. [deploy/monitoring](../../deploy/monitoring) has alert rules and a Grafana dashboard.
+Every node serves its metrics at `http://HOST:9883/metrics` in the Prometheus text format, without a credential. [Monitoring](../guides/monitoring.md) sets up Prometheus and Grafana,
+and [Alarms and alerts](alarms.md) lists the alert rules.
 
-| Metric | Type | Labels | Meaning |
-|---|---|---|---|
-{rows}"
-    )
+- Labels stand in braces after the name. The label `group` is `control` or the number of a partition.
+- A metric describes the node that serves it, unless its description says otherwise.
+- \"Leader only\" means that a node reports the partitions that it leads. Add such counts over all nodes to get the cluster's value.
+- \"Control leader only\" means that the leader of the control group reports the whole cluster.
+- Counters start at 0 with the process, except `magpie_raft_committed_entries_total`.
+"
+    );
+    let mut metrics = Vec::from_iter(magpie_metrics::all());
+    metrics.sort_by_key(|metric| metric.name);
+    for (kind, title) in [
+        (Kind::Gauge, "Gauges"),
+        (Kind::Counter, "Counters"),
+        (Kind::Histogram, "Histograms"),
+    ] {
+        page += &format!("\n## {title}\n\n| Metric | Meaning |\n|---|---|\n");
+        let of_kind = metrics.iter().filter(|metric| metric.kind == kind);
+        page.extend(of_kind.copied().map(row));
+    }
+    page
 }
 
 fn row(metric: &Description) -> String {
-    let mut labels = Vec::from_iter(metric.labels.iter().map(|it| format!("`{}`", it.name)));
-    labels.sort();
-    let (name, kind, help) = (metric.name, metric.kind.name(), metric.help);
-    format!("| `{name}` | {kind} | {} | {help} |\n", labels.join(", "))
+    let mut labels = Vec::from_iter(metric.labels.iter().map(|label| label.name));
+    labels.sort_unstable();
+    let mut series = metric.name.to_owned();
+    if !labels.is_empty() {
+        series += &format!("{{{}}}", labels.join(","));
+    }
+    format!("| `{series}` | {} |\n", metric.help)
 }

@@ -28,7 +28,8 @@ pub trait Section {
 /// Declares a struct of settings, and implements `Default` and [`Section`] for it.
 ///
 /// Each field has its default after `=`. Above it stand, in this order:
-/// - The doc comment, which operators read in `--help` and in the reference.
+/// - The doc comment, which operators read in `--help` and in the dashboard. The reference shows
+///   only its first paragraph, so that must have all that an operator acts on.
 /// - `#[serde(...)]`, if the type needs it.
 /// - `#[setting(SCOPE, PROPERTY = VALUE, ...)]`, with a [`Scope`] and any optional fields of
 ///   [`Setting`]. A field without it holds another section, or has `#[serde(skip)]`.
@@ -125,6 +126,7 @@ mod tests {
         assert_eq!(length.path(), "queue.length");
         let text = "The most messages in the queue.\n\nOlder ones are dropped.";
         assert_eq!(length.documentation, text);
+        assert_eq!(length.summary(), "The most messages in the queue.");
         assert_eq!(length.risk, Some(Risk::Lowering("messages are deleted")));
         assert_eq!(urls.value_type, "String");
         assert_eq!(urls.visibility, Some(Visibility::Secret));

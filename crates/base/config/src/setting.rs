@@ -9,7 +9,7 @@ pub struct Setting {
     pub name: &'static str,
     /// The name of the Rust type of its value, without any `Option` and `Vec` around it.
     pub value_type: &'static str,
-    /// The doc comment as paragraphs, for `--help`, the API and the reference.
+    /// The doc comment as paragraphs, for `--help` and the API.
     pub documentation: String,
     /// Where and when a change takes effect.
     pub scope: Scope,
@@ -91,6 +91,11 @@ impl Setting {
     /// The full name, `section.name`.
     pub fn path(&self) -> String {
         path(self.section, self.name)
+    }
+
+    /// The first paragraph of the doc comment, which is all that the reference shows.
+    pub fn summary(&self) -> &str {
+        self.documentation.lines().next().unwrap_or_default()
     }
 
     /// Whether the control group holds its value.

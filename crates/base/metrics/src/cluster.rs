@@ -1,34 +1,34 @@
 //! The metrics of the cluster: its members, Raft groups, time and backups.
 
 crate::description::declare! {
-    /// When the newest stored backup of the cluster began, as Unix time; 0 if there is none.
+    /// When the newest stored backup began, in Unix seconds; 0 if there is none.
     BACKUP_LAST_TIMESTAMP_SECONDS: Gauge = "magpie_backup_last_timestamp_seconds";
-    /// Replicas on this node that write no checkpoint until a running backup has read them.
+    /// Replicas whose checkpoints wait for a running backup.
     BACKUP_PINNED_CHECKPOINTS: Gauge = "magpie_backup_pinned_checkpoints";
-    /// Disk space in the data directory taken by the backup that this node collects or sends.
+    /// Disk space of the backup that this node collects or sends.
     BACKUP_SPOOL_BYTES: Gauge = "magpie_backup_spool_bytes";
     /// Backups that this node began and could not send completely.
     BACKUPS_FAILED_TOTAL: Counter = "magpie_backups_failed_total";
-    /// 1 once this node has cluster time. Until then, it deletes no expired message and publishes no scheduled message.
+    /// 1 once this node has cluster time. Until then, expiry and scheduled messages wait.
     CLOCK_AGREED: Gauge = "magpie_clock_agreed";
-    /// The jump of cluster time that is held for `cluster.clock_hold`; negative for a jump back, and 0 without a hold.
+    /// The jump of cluster time during `cluster.clock_hold`; negative for a jump back.
     CLOCK_HELD_JUMP_SECONDS: Gauge = "magpie_clock_held_jump_seconds";
     /// How far this node's system clock is ahead of cluster time; negative if it is behind.
     CLOCK_OFFSET_SECONDS: Gauge = "magpie_clock_offset_seconds";
-    /// Nodes whose cluster secret is not this node's: different (members with another first secret), refused (members and seeds with no secret in
-    /// common) or caller (addresses of other nodes that this node refuses).
+    /// Nodes with another cluster secret: different (another first secret), refused (no secret in
+    /// common) or caller (refused by this node).
     CLUSTER_SECRET_MISMATCHES: Gauge(state) = "magpie_cluster_secret_mismatches";
     /// Cluster secrets that this node accepts: 2 during a rotation, otherwise 1.
     CLUSTER_SECRETS: Gauge = "magpie_cluster_secrets";
-    /// Expiry time of the inter-node TLS certificate, in seconds since the Unix epoch.
+    /// Expiry time of the inter-node TLS certificate, in Unix seconds.
     CLUSTER_TLS_CERTIFICATE_EXPIRES_SECONDS: Gauge = "magpie_cluster_tls_certificate_expires_seconds";
     /// Estimated memory of the routes, users, ACL rules and bans on this node.
     CONTROL_MEMORY_BYTES: Gauge = "magpie_control_memory_bytes";
     /// Seeds of this node that belong to another cluster, or to a separate copy of this one.
     FOREIGN_SEEDS: Gauge = "magpie_foreign_seeds";
-    /// The used part of a partition's share of a cluster-wide limit, if this node leads it. At 1, requests are refused.
+    /// The used part of a partition's share of a limit. At 1, requests are refused. Leader only.
     LIMIT_USED_RATIO: Gauge(group, setting) = "magpie_limit_used_ratio";
-    /// Links of this node that work in only one direction or only for small packets, on every route.
+    /// Links that work in only one direction or only for small packets, on every route.
     LINKS_BROKEN: Gauge = "magpie_links_broken";
     /// 1 while a node is slow or set aside for this cause: disk, network, cpu or crashes.
     MEMBER_SLOW: Gauge(member, cause) = "magpie_member_slow";
@@ -44,23 +44,25 @@ crate::description::declare! {
     NODE_SET_ASIDE: Gauge = "magpie_node_set_aside";
     /// 1 if this node is a standby.
     NODE_STANDBY: Gauge = "magpie_node_standby";
-    /// The age of the time as of which the standby has everything. It is infinite while that is unknown, and absent without a standby.
+    /// How far the standby is behind; infinite while that is unknown, and absent without a standby.
     STANDBY_LAG_SECONDS: Gauge = "magpie_standby_lag_seconds";
-    /// Calls with which this node has queried partitions on other nodes. One call may carry many queries.
+    /// Calls that queried partitions on other nodes.
+    // One call may carry many queries.
     PARTITION_CALLS_TOTAL: Counter = "magpie_partition_calls_total";
-    /// Linearizable reads that needed the leader's heartbeats, as during an election, a move of replicas or an upgrade.
+    /// Linearizable reads that needed the leader's heartbeats, as during an election.
     PARTITION_READ_FALLBACKS_TOTAL: Counter = "magpie_partition_read_fallbacks_total";
-    /// Linearizable reads of a partition that this node has begun, for example for a connect, a chat list or a member list.
+    /// Linearizable reads of a partition, as for a connect or a chat list.
     PARTITION_READS_TOTAL: Counter = "magpie_partition_reads_total";
-    /// Partitions that are marked as unavailable, because they have no majority. The requests that need them fail at once.
+    /// Partitions without a majority, whose requests fail at once.
     PARTITIONS_UNAVAILABLE: Gauge = "magpie_partitions_unavailable";
-    /// Partitions with fewer replicas than the replication factor and the members allow. A replica counts once it has copied its history, and while
-    /// its member is down.
+    /// Partitions with fewer replicas than the replication factor and the members allow.
+    // A replica counts once it has copied its history, and while its member is down.
     PARTITIONS_UNDER_REPLICATED: Gauge = "magpie_partitions_under_replicated";
-    /// How many more nodes may fail before some Raft group loses its majority. Only voters that respond and have caught up count.
+    /// How many more nodes may fail before some Raft group loses its majority.
+    // Only voters that respond and have caught up count.
     FAILURES_TOLERATED: Gauge = "magpie_failures_tolerated";
-    /// Replicas that are on a member that is `down`, are `copying`, are `missing` or `surplus` by the replication factor, or are `unplaced` because
-    /// they fit on no node. One replica can be in several states.
+    /// Replicas by state: down, copying, missing, surplus, or unplaced (no node fits). One replica
+    /// can be in several states.
     REPLICAS_PENDING: Gauge(state) = "magpie_replicas_pending";
     /// The number of replicas that each partition should have.
     REPLICATION_FACTOR: Gauge = "magpie_replication_factor";
@@ -76,23 +78,25 @@ crate::description::declare! {
     RAFT_HAS_QUORUM: Gauge(group) = "magpie_raft_has_quorum";
     /// 1 if this node leads the group.
     RAFT_LEADING: Gauge(group) = "magpie_raft_leading";
-    /// Approximate size of the log entries that are held for an absent or lagging replica; see `cluster.log_hold`.
+    /// Size of the log that `cluster.log_hold` keeps for an absent or lagging replica.
     RAFT_LOG_HELD_BYTES: Gauge(group) = "magpie_raft_log_held_bytes";
     /// Raft term of the group, as this node knows it.
     RAFT_TERM: Gauge(group) = "magpie_raft_term";
-    /// Estimated memory of this node's replica of a partition, by part.
+    /// Estimated memory of a replica, by part.
     REPLICA_MEMORY_BYTES: Gauge(group, part) = "magpie_replica_memory_bytes";
-    /// The memory that each replica of a partition may use. It is absent if there is no limit.
+    /// The memory that a replica may use; absent without a limit.
     REPLICA_MEMORY_SHARE_BYTES: Gauge(group) = "magpie_replica_memory_share_bytes";
     /// The used part of magpie_replica_memory_share_bytes. The partition refuses growth at about 1.
     REPLICA_MEMORY_USED_RATIO: Gauge(group) = "magpie_replica_memory_used_ratio";
-    /// Replicas of this node that had lost log entries which they had acknowledged.
+    /// Replicas that had lost acknowledged log entries.
     REPLICAS_ROLLED_BACK_TOTAL: Counter = "magpie_replicas_rolled_back_total";
-    /// Slow nodes that this node has set aside as the leader of the control group.
+    /// Slow nodes that were set aside. Control leader only.
     SET_ASIDE_TOTAL: Counter = "magpie_set_aside_total";
-    /// A digest of the settings of the publish check, of chats and of scheduled messages, which all releases compute alike; 0 if none is set.
+    /// A digest of the settings of the publish check, chats and scheduled messages, comparable
+    /// across releases.
+    // It is 0 if none is set.
     SETTINGS_DIGEST: Gauge = "magpie_settings_digest";
-    /// A digest of all settings that must be equal on all nodes. Compare it among the nodes of one release.
+    /// A digest of all settings that must be equal, comparable within one release.
     SHARED_SETTINGS_DIGEST: Gauge(release) = "magpie_shared_settings_digest";
     /// Raft groups that the loss of this zone would leave without a majority.
     ZONE_DEPENDENT_GROUPS: Gauge(zone) = "magpie_zone_dependent_groups";

@@ -3,11 +3,12 @@
 crate::description::declare! {
     /// Failed accepts, for instance for lack of file descriptors.
     ACCEPT_ERRORS_TOTAL: Counter = "magpie_accept_errors_total";
-    /// Open connections with this CA in the chain of their client certificate. `key` is the beginning of the SHA-256 of the CA's key.
+    /// Open connections whose certificate chain has this CA. `key` is the start of its key's
+    /// SHA-256.
     CLIENT_CA_CONNECTIONS: Gauge(ca, key) = "magpie_client_ca_connections";
-    /// Completed TLS handshakes with this CA in the chain of their client certificate.
+    /// Completed TLS handshakes whose certificate chain has this CA.
     CLIENT_CA_HANDSHAKES_TOTAL: Counter(ca, key) = "magpie_client_ca_handshakes_total";
-    /// Time from reading a CONNECT, or the last AUTH that follows it, to writing a successful CONNACK.
+    /// Time from reading a CONNECT, or its last AUTH, to writing a successful CONNACK.
     CONNECT_DURATION_SECONDS: Histogram = "magpie_connect_duration_seconds";
     /// Open client connections.
     CONNECTIONS: Gauge = "magpie_connections";
@@ -30,17 +31,18 @@ crate::description::declare! {
     HALF_OPEN_CONNECTIONS: Gauge = "magpie_half_open_connections";
     /// Expiry time of a named listener's own TLS certificate, in Unix seconds.
     LISTENER_CERTIFICATE_EXPIRES_SECONDS: Gauge(listener) = "magpie_listener_certificate_expires_seconds";
-    /// A digest of the CAs that a listener trusts, and of the certificates that its lists revoke.
+    /// A digest of a listener's trusted CAs and revoked certificates.
     LISTENER_CLIENT_CA_DIGEST: Gauge(listener) = "magpie_listener_client_ca_digest";
-    /// When the first CA in a listener's `tls_client_ca`, or in the chains of its connected clients, expires, in Unix seconds.
+    /// When the first CA of a listener's clients expires, in Unix seconds.
+    // It covers `tls_client_ca`, and the chains of the connected clients.
     LISTENER_CLIENT_CA_EXPIRES_SECONDS: Gauge(listener) = "magpie_listener_client_ca_expires_seconds";
     /// Open client connections of a listener.
     LISTENER_CONNECTIONS: Gauge(listener) = "magpie_listener_connections";
     /// Network connections to a listener, including those that it refused.
     LISTENER_CONNECTS_TOTAL: Counter(listener) = "magpie_listener_connects_total";
-    /// When the first revocation list of a listener becomes outdated, in Unix seconds; 0 if none announces an update.
+    /// When a listener's first revocation list becomes outdated, in Unix seconds; 0 if never.
     LISTENER_CRL_NEXT_UPDATE_SECONDS: Gauge(listener) = "magpie_listener_crl_next_update_seconds";
-    /// Network connections to a listener that ended before MQTT began, because of a limit, a ban or an incomplete handshake.
+    /// Connections that a limit, a ban or an incomplete handshake ended before MQTT began.
     LISTENER_REFUSALS_TOTAL: Counter(listener) = "magpie_listener_refusals_total";
     /// Closed connections whose last packets could not be written in time.
     SLOW_CLOSES_TOTAL: Counter = "magpie_slow_closes_total";

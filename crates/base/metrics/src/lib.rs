@@ -8,6 +8,8 @@
 //! ```
 //!
 //! The doc comment is the help text, and the static has the metric's name without `magpie_`. The labels, if any, follow the kind.
+//! Details that no operator acts on stand in an ordinary comment below the help text. The reference
+//! page defines "Leader only" and "Control leader only".
 //!
 //! A counter starts at 0 for every combination of the values that its labels list, because an alert on an increase misses a series that begins with
 //! its first event. If the values are known only at run time, the code that counts starts the series. A counter that is kept elsewhere and only copied

@@ -18,8 +18,10 @@ magpie_config::settings! {
     #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(deny_unknown_fields, default)]
     pub struct AuthConfig {
-        /// The authenticators to try, in this order, until one knows the client: `certificate`, `jwt`, `users`, `http`. Those that are not configured
-        /// are skipped.
+        /// The authenticators to try, in this order, until one knows the client. Those that are not
+        /// configured are skipped.
+        ///
+        /// The names are `certificate`, `jwt`, `users` and `http`.
         #[serde(deserialize_with = "list")]
         #[setting(Local, visibility = Public)]
         pub order: Vec<Kind> = vec![Kind::Certificate, Kind::Jwt, Kind::Users, Kind::Http],
@@ -29,50 +31,72 @@ magpie_config::settings! {
         /// Queued password checks, and as many token checks; further clients are refused with 0x89. Not a setting: only tests change it.
         #[serde(skip)]
         pub password_queue: usize = 1024,
-        /// How long a successful password check is cached after the user's last client has disconnected. Only a keyed hash is kept, in memory; a changed
-        /// password takes effect at once. 0s disables the cache and its sharing.
+        /// How long a successful password check is cached after the user's last client has
+        /// disconnected; 0s disables the cache.
+        ///
+        /// Only a keyed hash is kept, in memory; a changed password takes effect at once. Without
+        /// the cache, nodes share nothing.
         #[serde(with = "humantime_serde")]
         #[setting(Local)]
         pub password_memory: Duration = Duration::from_secs(600),
-        /// When nodes share that cache, so that clients reconnect quickly after a failover: `tls` (only if TLS between nodes is required), `always` or
-        /// `never`.
+        /// When nodes share that cache, which speeds up a failover: `tls` (only if TLS between
+        /// nodes is required), `always` or `never`.
         #[setting(Local, visibility = Public)]
         pub password_sharing: Sharing = Sharing::Tls,
         /// Whether a client id must be `USER-DEVICE`: the user name, a hyphen, and a text without a
-        /// hyphen. No user can then occupy another's client id. Other ids are refused with 0x85, except
-        /// an empty one and those of superusers.
+        /// hyphen. No user can then occupy another's client id.
+        ///
+        /// Other ids are refused with 0x85, except an empty one and those of superusers.
         #[setting(ClusterWide)]
         pub bind_client_ids: bool = false,
-        /// Whether a client that is authenticated by its certificate must use the certificate's name as
-        /// its client id. Other ids, and an empty one, are refused with 0x85. Such a client is exempt from
+        /// Whether a client that is authenticated by its certificate must use the certificate's
+        /// name as its client id.
+        ///
+        /// Other ids, and an empty one, are refused with 0x85. Such a client is exempt from
         /// `bind_client_ids`, and replaces a session that another user has opened with its id.
         #[setting(ClusterWide)]
         pub certificate_client_id: bool = false,
-        /// Which name in a client certificate (mTLS) is the user name: `cn`, `dns`, `uri` or `email`; the first of its kind. It replaces the user name
-        /// in CONNECT, and no password is required.
+        /// Which name in a client certificate is the user name: `cn`, `dns`, `uri` or `email`. No
+        /// password is then required.
+        ///
+        /// The first name of that kind replaces the user name in CONNECT.
         #[setting(Local, visibility = Public)]
         pub certificate_name: Option<NameSource> = None,
-        /// File with the shared secret of HS256 tokens, at least 32 bytes. Reloaded by `magpie ctl reload` or SIGHUP.
+        /// File with the shared secret of HS256 tokens, at least 32 bytes.
+        ///
+        /// Reloaded by `magpie ctl reload` or SIGHUP.
         #[setting(Local)]
         pub jwt_secret_file: Option<PathBuf> = None,
-        /// File with a second HS256 secret that is also accepted, for a rotation without downtime. If the file is absent or empty, there is no second
-        /// secret. Reloaded by `magpie ctl reload` or SIGHUP.
+        /// File with a second HS256 secret, for a rotation without downtime.
+        ///
+        /// If the file is absent or empty, there is no second secret. Reloaded by
+        /// `magpie ctl reload` or SIGHUP.
         #[setting(Local)]
         pub second_jwt_secret_file: Option<PathBuf> = None,
-        /// PEM file with the public key or certificate that verifies tokens: RSA of at least 2048 bits (RS256 to RS512, PS256 to PS512), P-256 (ES256),
-        /// P-384 (ES384) or Ed25519 (EdDSA). Reloaded when it changes.
+        /// PEM file with the public key or certificate that verifies tokens: RSA of at least 2048
+        /// bits, P-256, P-384 or Ed25519.
+        ///
+        /// The algorithms are RS256 to RS512, PS256 to PS512, ES256, ES384 and EdDSA. Reloaded when
+        /// it changes.
         #[setting(Local)]
         pub jwt_public_key_file: Option<PathBuf> = None,
-        /// File or URL (`https://...`) of the public keys that verify tokens: a JSON Web Key Set (JWKS), or a map of certificates as Firebase publishes
-        /// it. A map of certificates requires `jwt_issuer` and `jwt_audience`. A file is reloaded when it changes, a URL every 10 minutes.
+        /// File or HTTPS URL of the keys that verify tokens: a JSON Web Key Set, or Firebase's map
+        /// of certificates. A URL is reloaded every 10 minutes. A map of certificates requires
+        /// `jwt_issuer` and `jwt_audience`.
+        ///
+        /// A file is reloaded when it changes.
         #[setting(Local, visibility = Url)]
         pub jwks: Option<String> = None,
-        /// The accepted issuer (`iss`) of tokens, or a list of them. In an environment variable, separate URLs with commas.
+        /// The accepted issuer (`iss`) of tokens, or a list of them.
+        ///
+        /// In an environment variable, separate URLs with commas.
         #[serde(deserialize_with = "issuers")]
         #[setting(Local, visibility = Public)]
         pub jwt_issuer: Vec<String> = Vec::new(),
-        /// The accepted audiences (`aud`) of tokens; for Amazon Cognito, the app client ids. Without it, every token that names an audience is
-        /// refused.
+        /// The accepted audiences (`aud`) of tokens. Without it, every token that names an audience
+        /// is refused.
+        ///
+        /// For Amazon Cognito, these are the app client ids.
         #[serde(deserialize_with = "list")]
         #[setting(Local, visibility = Public)]
         pub jwt_audience: Vec<String> = Vec::new(),
@@ -97,9 +121,11 @@ magpie_config::settings! {
         /// Whether tokens without an expiry time (`exp`) are refused.
         #[setting(Local)]
         pub jwt_require_expiry: bool = true,
-        /// The longest lifetime of a token, from `iat` to `exp`. A token with a longer one, or without
-        /// these claims, is refused. Revocations of tokens then end after this time, and are otherwise
-        /// kept for good. 0s means no limit.
+        /// The longest accepted lifetime of a token, from `iat` to `exp`; 0s means no limit.
+        /// Revocations of tokens end after this time.
+        ///
+        /// A token with a longer lifetime, or without these claims, is refused. Without a limit,
+        /// revocations are kept for good.
         #[serde(with = "humantime_serde")]
         #[setting(ClusterWide, risk = Limiting(REVOCATIONS))]
         pub jwt_lifetime_max: Duration = Duration::ZERO,
@@ -107,13 +133,19 @@ magpie_config::settings! {
         #[serde(with = "humantime_serde")]
         #[setting(Local)]
         pub jwt_leeway: Duration = Duration::from_secs(5),
-        /// URL (`http://` or `https://`) of the HTTP authenticator, which decides about each client.
+        /// URL of the HTTP authenticator, which decides about each client.
+        ///
+        /// It begins with `http://` or `https://`.
         #[setting(Local, visibility = Url)]
         pub http_url: Option<String> = None,
-        /// File with a bearer token that is sent to the HTTP authenticator in the `Authorization` header. Reloaded by `magpie ctl reload` or SIGHUP.
+        /// File with a bearer token for the HTTP authenticator.
+        ///
+        /// It is sent in the `Authorization` header. Reloaded by `magpie ctl reload` or SIGHUP.
         #[setting(Local)]
         pub http_token_file: Option<PathBuf> = None,
-        /// The timeout of a request to the HTTP authenticator; after it the client is refused (0x88).
+        /// The timeout of a request to the HTTP authenticator.
+        ///
+        /// After it, the client is refused (0x88).
         #[serde(with = "humantime_serde")]
         #[setting(Local)]
         #[bounds(Duration::from_nanos(1).., "must be more than 0s")]
@@ -125,11 +157,15 @@ magpie_config::settings! {
         /// Queued requests to the HTTP authenticator; further clients are refused with 0x89. Not a setting: only tests change it.
         #[serde(skip)]
         pub http_queue: usize = 1024,
-        /// How long a response of the HTTP authenticator is cached for the same client id, user name, password and address. 0s disables the cache.
+        /// How long a response of the HTTP authenticator is cached; 0s disables the cache.
+        ///
+        /// It is cached for the same client id, user name, password and address.
         #[serde(with = "humantime_serde")]
         #[setting(Local)]
         pub http_cache: Duration = Duration::from_secs(10),
-        /// PEM file with the CA certificates that verify the HTTP authenticator and the URL of the key set. Reloaded when it changes.
+        /// PEM file with the CAs that verify the HTTP authenticator and the URL in `jwks`.
+        ///
+        /// Reloaded when it changes.
         #[setting(Local)]
         pub ca_file: Option<PathBuf> = None,
     }

@@ -35,50 +35,73 @@ magpie_config::settings! {
         /// Address and port for MQTT over TCP.
         #[setting(Local)]
         pub mqtt_listen: Option<SocketAddr> = Some(SocketAddr::from(([127, 0, 0, 1], 1883))),
-        /// Address and port of a second TCP listener, which never expects the PROXY protocol. Use it for internal clients while a load balancer uses
-        /// `mqtt_listen`.
+        /// Address and port of a second TCP listener, which never expects the PROXY protocol.
+        ///
+        /// Use it for internal clients while a load balancer uses `mqtt_listen`.
         #[setting(Local)]
         pub mqtt_plain_listen: Option<SocketAddr> = None,
         /// Address and port for MQTT over TLS, usually port 8883. Requires `tls_cert` and `tls_key`.
         #[setting(Local)]
         pub mqtts_listen: Option<SocketAddr> = None,
-        /// Address and port for MQTT over WebSocket, usually port 8083. Clients connect to `ws://HOST:PORT/mqtt`.
+        /// Address and port for MQTT over WebSocket, usually port 8083.
+        ///
+        /// Clients connect to `ws://HOST:PORT/mqtt`.
         #[setting(Local)]
         pub ws_listen: Option<SocketAddr> = None,
-        /// Address and port for MQTT over WebSocket with TLS, usually port 8084. Clients connect to `wss://HOST:PORT/mqtt`. Requires `tls_cert` and
-        /// `tls_key`.
+        /// Address and port for MQTT over WebSocket with TLS, usually port 8084. Requires
+        /// `tls_cert` and `tls_key`.
+        ///
+        /// Clients connect to `wss://HOST:PORT/mqtt`.
         #[setting(Local)]
         pub wss_listen: Option<SocketAddr> = None,
-        /// Address and port for the dashboard, the HTTP API, metrics and health checks over HTTPS, usually port 9443. Requires `tls_cert` and `tls_key`.
-        /// `tls_client_ca` and `proxy_protocol` do not apply to it.
+        /// Like `http_listen`, over HTTPS, usually on port 9443. Requires `tls_cert` and `tls_key`.
+        ///
+        /// It serves the dashboard, the HTTP API, metrics and health checks. `tls_client_ca` and
+        /// `proxy_protocol` do not apply to it.
         #[setting(Local)]
         pub https_listen: Option<SocketAddr> = None,
-        /// PEM file with the server certificate, followed by any intermediate CA certificates. Reloaded when it changes.
+        /// PEM file with the server certificate, followed by any intermediate CA certificates.
+        ///
+        /// Reloaded when it changes.
         #[setting(Local)]
         pub tls_cert: Option<PathBuf> = None,
-        /// PEM file with the private key for `tls_cert`, without a passphrase. Reloaded when it changes.
+        /// PEM file with the private key for `tls_cert`, without a passphrase.
+        ///
+        /// Reloaded when it changes.
         #[setting(Local)]
         pub tls_key: Option<PathBuf> = None,
-        /// PEM file with the CAs that sign client certificates. Setting it enables mutual TLS (mTLS) on `mqtts_listen` and `wss_listen`. Reloaded when it changes.
+        /// PEM file with the CAs that sign client certificates. Setting it enables mutual TLS
+        /// (mTLS) on `mqtts_listen` and `wss_listen`.
+        ///
+        /// Reloaded when it changes.
         #[setting(Local)]
         pub tls_client_ca: Option<PathBuf> = None,
-        /// Whether a client certificate is `required` or `optional`. Applies only with `tls_client_ca`.
+        /// Whether a client certificate is `required` or `optional`.
+        ///
+        /// Applies only with `tls_client_ca`.
         #[setting(Local, visibility = Public, value_name = "required|optional")]
         pub tls_client_cert: ClientCertificate = ClientCertificate::Required,
-        /// File with the revocation lists (CRLs) of the CAs in `tls_client_ca`, in PEM or DER. Reloaded when it changes, which closes the connections that
-        /// it revokes.
+        /// File with the revocation lists (CRLs) of the CAs in `tls_client_ca`, in PEM or DER.
+        ///
+        /// Reloaded when it changes, which closes the connections that it revokes.
         #[setting(Local)]
         pub tls_client_crl: Option<PathBuf> = None,
-        /// The ALPN names that `mqtts_listen` accepts. A client that offers only other names is refused. An empty list ignores ALPN.
+        /// The ALPN names that `mqtts_listen` accepts. An empty list ignores ALPN.
+        ///
+        /// A client that offers only other names is refused.
         #[serde(deserialize_with = "magpie_config::list")]
         #[setting(Local, visibility = Public, value_name = "NAME,...")]
         pub tls_alpn: Vec<String> = Transport::Tls.default_alpn(),
-        /// The largest TLS record that `mqtts_listen` and `wss_listen` send, from 256B to 16KiB. It includes the header and the encryption, so set it to
-        /// the receive buffer of your smallest device.
+        /// The largest TLS record that `mqtts_listen` and `wss_listen` send, from 256B to 16KiB.
+        /// Set it to the receive buffer of your smallest device.
+        ///
+        /// The size includes the header and the encryption.
         #[setting(Local)]
         pub tls_record_size: Option<ByteSize> = None,
-        /// When nodes share the keys of TLS session tickets, so that a client resumes its TLS session on any node: `tls` (only if TLS between nodes is
-        /// required), `always` or `never`. With `tls_client_ca`, no session is resumed.
+        /// When nodes share the keys of TLS session tickets, so that a client resumes its TLS
+        /// session on any node: `tls` (only if TLS between nodes is required), `always` or `never`.
+        ///
+        /// With `tls_client_ca`, no session is resumed.
         #[setting(Local, visibility = Public)]
         pub tls_ticket_sharing: Sharing = Sharing::Tls,
         /// Expect a PROXY protocol header, version 1 or 2, on all MQTT listeners except `mqtt_plain_listen` and the named ones. Set it if and only if a load balancer sends that
@@ -89,31 +112,40 @@ magpie_config::settings! {
         /// authenticators.
         #[setting(Local, default_text = "yes on loopback")]
         pub allow_anonymous: Option<bool> = None,
-        /// Idle time before TCP keepalive probes begin; 0s disables them. Five unanswered probes, a minute apart, close the connection. This removes dead
-        /// clients that use no MQTT Keep Alive; it should be longer than the Keep Alive of other clients.
+        /// Idle time before TCP keepalive probes begin; 0s disables them. Keep it longer than the
+        /// clients' MQTT Keep Alive.
+        ///
+        /// Five unanswered probes, a minute apart, close the connection. This removes dead clients
+        /// that use no MQTT Keep Alive.
         #[serde(with = "humantime_serde")]
         #[setting(Local)]
         pub tcp_keepalive: Duration = Duration::from_secs(600),
-        /// Maximum number of client connections on this node. Further ones are closed at once. It is lowered at start to fit the process's limit of open
-        /// files.
+        /// Maximum number of client connections on this node. It is lowered at start to fit the
+        /// process's limit of open files.
+        ///
+        /// Further ones are closed at once.
         #[setting(Local)]
         #[bounds(1.., "must be at least 1")]
         pub max_connections: usize = 1_000_000,
-        /// Maximum number of connections that have not sent CONNECT yet. Further ones are closed at once. Each may take up to `session.connect_timeout`,
+        /// Maximum number of connections that have not sent CONNECT yet.
+        ///
+        /// Further ones are closed at once. Each may take up to `session.connect_timeout`,
         /// handshakes included.
         #[setting(Local)]
         #[bounds(1.., "must be at least 1")]
         pub max_half_open: usize = 10_000,
-        /// Like `max_half_open`, per client IP address. IPv6 addresses are grouped by their /64 prefix.
+        /// Like `max_half_open`, per IPv4 address or IPv6 /64 prefix.
         #[setting(Local)]
         #[bounds(1.., "must be at least 1")]
         pub max_half_open_per_address: usize = 2500,
-        /// Rate limit for new connections per second on this node; 0 means no limit. A burst of the same size is allowed. Excess connections are closed;
-        /// an MQTT 5 client on plain TCP receives 0x9F first.
+        /// Rate limit for new connections per second on this node; 0 means no limit.
+        ///
+        /// A burst of the same size is allowed. Excess connections are closed; an MQTT 5 client on
+        /// plain TCP receives 0x9F first.
         #[setting(Reloaded)]
         pub max_connect_rate: u32 = 0,
-        /// Like `max_connect_rate`, per client IP address. IPv6 addresses are grouped by their /64 prefix. Leave it at 0 behind a load balancer that does
-        /// not send the PROXY protocol.
+        /// Like `max_connect_rate`, per IPv4 address or IPv6 /64 prefix. Leave it at 0 behind a
+        /// load balancer without the PROXY protocol.
         #[setting(Reloaded)]
         pub max_connect_rate_per_address: u32 = 0,
     }

@@ -15,18 +15,24 @@ magpie_config::settings! {
     #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(deny_unknown_fields, default)]
     pub struct WebSocketConfig {
-        /// URL path of the WebSocket endpoint, as in `ws://HOST:PORT/mqtt`.
+        /// URL path of the WebSocket endpoint.
         #[setting(Local, visibility = Public)]
         pub path: String = "/mqtt".to_owned(),
-        /// Origins of the web pages that may connect, as in `["https://app.example.com"]`. The entry `local` allows the pages on `localhost` and
-        /// loopback addresses. An empty list allows all origins, but on a loopback listener only those
-        /// pages. With a client certificate, it allows only those and the pages on the broker's own
-        /// host name. Clients that send no `Origin` header, as is usual outside browsers, are not checked.
+        /// Origins of the web pages that may connect, as in `["https://app.example.com"]`; `local`
+        /// stands for pages on this machine. An empty list allows all, but only local pages on a
+        /// loopback listener. With a client certificate, it allows only local pages and those on
+        /// the broker's host name.
+        ///
+        /// Local pages are those on `localhost` and loopback addresses. Clients that send no
+        /// `Origin` header, as is usual outside browsers, are not checked.
         #[serde(deserialize_with = "magpie_config::list")]
         #[setting(Local, visibility = Public)]
         pub origins: Vec<String> = Vec::new(),
-        /// Addresses or CIDR networks of HTTP proxies, as in `["10.0.0.0/24"]`. On their connections, the client's address is the rightmost one in
-        /// `X-Forwarded-For` that is not in this list. If set, WebSocket listeners on loopback count as public.
+        /// Addresses or CIDR networks of HTTP proxies whose `X-Forwarded-For` gives the client's
+        /// address. If set, WebSocket listeners on loopback count as public.
+        ///
+        /// An example is `["10.0.0.0/24"]`. The client's address is the rightmost one in the header
+        /// that is not in this list.
         #[serde(deserialize_with = "magpie_config::list")]
         #[setting(Local, visibility = Public)]
         pub trusted_proxies: Vec<TrustedNetwork> = Vec::new(),

@@ -37,14 +37,20 @@ magpie_config::settings! {
     #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(deny_unknown_fields, default)]
     pub struct Limits {
-        /// Maximum number of open connections (plus 16 spare ones) and of running API requests. At the limit, a new connection displaces the longest idle
-        /// one, so health checks always get through, and a further API request gets 503. Capped at an eighth of the open file limit.
+        /// Maximum number of open connections, and of running API requests. A further request gets
+        /// 503.
+        ///
+        /// There are 16 spare connections. At the limit, a new connection displaces the longest
+        /// idle one, so health checks always get through. Capped at an eighth of the open file
+        /// limit.
         #[setting(Local)]
         #[bounds(1.., "must be at least 1")]
         pub max_connections: usize = 256,
-        /// Addresses or CIDR networks of the HTTP proxies in front of the API, as in `["10.0.0.5"]`. For
-        /// their requests, the audit log records the rightmost address in `X-Forwarded-For` that is not
-        /// in this list.
+        /// Addresses or CIDR networks of HTTP proxies whose `X-Forwarded-For` gives the caller's
+        /// address for the audit log.
+        ///
+        /// An example is `["10.0.0.5"]`. The log records the rightmost address in the header that
+        /// is not in this list.
         #[serde(deserialize_with = "magpie_config::list")]
         #[setting(Local, visibility = Public)]
         pub trusted_proxies: Vec<TrustedNetwork> = Vec::new(),

@@ -39,8 +39,11 @@ magpie_config::settings! {
         /// The maximum number of queued messages, however small. With the defaults, `bytes_max` is reached first. Not a setting: only tests change it.
         #[serde(skip)]
         pub messages_max: usize = 1_000_000,
-        /// The most memory for messages queued for one connection: topic, payload and properties, plus about 300 bytes each. When the mailbox is full,
-        /// QoS 0 messages are dropped and counted, and QoS 1 and 2 messages stay queued in the log; those of the direct class close the connection. One
+        /// The most memory for the messages on their way to one connection. Beyond it, QoS 0
+        /// messages are dropped, replicated messages wait in the log, and those of the direct class
+        /// close the connection.
+        ///
+        /// A message counts with its topic, payload and properties, plus about 300 bytes. One
         /// message is always accepted, whatever its size.
         #[setting(Local)]
         pub bytes_max: ByteSize = ByteSize::mib(8),

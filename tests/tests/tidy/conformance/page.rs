@@ -7,18 +7,18 @@ use super::rules::{Binds, Lacks, Rule, Rulebook};
 use crate::tidy::tree::short_path;
 
 const INTRO: &str = "\
-<!-- Made by the test `tidy` from tests/conformance and the citations in the sources: do not edit. -->
+<!-- Generated from the files beside this page and the citations in the sources: MAGPIE_WRITE_DOCS=1 cargo test -p magpie-tests --test tidy conformance -->
 
 # Conformance
 
-The standards number what they demand: 141 rules in MQTT 3.1.1 and 251 in MQTT 5.0, apart from each other (the same rule
-often has another number). Here is what becomes of each: what it means, in our words; where the code enforces it; and
-which test shows it. Code and tests are found by the numbers that they cite, `[MQTT-3.1.2-22]` for 5.0 and
-`[MQTT-3.1.2-24 v3.1.1]` for 3.1.1; a rule for servers without both fails the build, unless it is listed as not met yet.
-MQTT 3.1 has no numbered rules; it is served as 3.1.1, but for what the sources say.
+MQTT 3.1.1 has 141 numbered rules, and MQTT 5.0 has 251. The same rule often has another number in each version. This page
+gives the meaning of each rule in our words, the code that enforces it, and the test that shows it. The manual describes the
+[deviations](../../docs/reference/mqtt.md#deviations-from-the-standard) for users.
 
-A rule that binds only clients leaves the server nothing to enforce, or something to do to who breaks it: the table says
-which.
+Code and tests are found by the numbers that they cite: `[MQTT-3.1.2-22]` for 5.0, and `[MQTT-3.1.2-24 v3.1.1]` for 3.1.1.
+A rule for servers that lacks either fails the build, unless it is listed as a deviation. For a rule that binds only clients,
+the table says how the server treats a client that breaks it. MQTT 3.1 has no numbered rules, and is served like 3.1.1 unless
+the sources say otherwise.
 ";
 
 /// What the parts of the standards are about.
@@ -62,19 +62,21 @@ const PARTS_5_0: [(&str, &str); 4] = [
 /// The whole page.
 pub(super) fn of(books: &[Rulebook], citations: &Citations) -> String {
     let mut page = String::from(INTRO);
-    page.push_str("\n| | Rules | Bind the server | Met, with a test | Cannot arise | Not met yet | Bind clients only |\n");
-    page.push_str("| --- | ---: | ---: | ---: | ---: | ---: | ---: |\n");
+    page.push_str("\n| | Rules | Bind the server | Met, with a test | Cannot arise | Deviates by design | Not met | Bind clients only |\n");
+    page.push_str("| --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: |\n");
     for book in books {
         let bind = book.rules.iter().filter(|rule| rule.binds_server()).count();
         let moot = book.rules.iter().filter(|rule| rule.moot.is_some()).count();
         let missing = book.missing.len();
+        let by_design = book.missing.iter().filter(|it| it.by_design).count();
         put(
             &mut page,
             format_args!(
-                "| MQTT {} | {} | {bind} | {} | {moot} | {missing} | {} |\n",
+                "| MQTT {} | {} | {bind} | {} | {moot} | {by_design} | {} | {} |\n",
                 book.version,
                 book.rules.len(),
                 bind - moot - missing,
+                missing - by_design,
                 book.rules.len() - bind,
             ),
         );
@@ -103,12 +105,17 @@ fn put_missing(page: &mut String, book: &Rulebook) {
     }
     put(
         page,
-        format_args!("\n## Not met yet of MQTT {}\n\n", book.version),
+        format_args!("\n## Deviations from MQTT {}\n\n", book.version),
     );
     for missing in &book.missing {
+        let verdict = if missing.by_design {
+            "by design"
+        } else {
+            "not met"
+        };
         put(
             page,
-            format_args!("- **{}** {}\n", missing.id, missing.reason),
+            format_args!("- **{}, {verdict}.** {}\n", missing.id, missing.reason),
         );
     }
 }
@@ -134,10 +141,11 @@ fn put_rule(page: &mut String, book: &Rulebook, rule: &Rule, citations: &Citatio
     let aside = match (&rule.why, &rule.moot, book.missing(&rule.id)) {
         (Some(why), _, _) => Some(format!("*binds clients*: {why}")),
         (_, Some(moot), _) => Some(format!("*cannot arise*: {moot}")),
+        (_, _, Some(missing)) if missing.by_design => Some("**deviates by design**".to_owned()),
         (_, _, Some(missing)) if missing.lacks == Lacks::Cases => {
-            Some("**not met in all cases yet**".to_owned())
+            Some("**not met in all cases**".to_owned())
         }
-        (_, _, Some(_)) => Some("**not met yet**".to_owned()),
+        (_, _, Some(_)) => Some("**not met**".to_owned()),
         (None, None, None) => None,
     };
     let code = [aside.unwrap_or_default(), code]

@@ -41,12 +41,15 @@ pub(super) enum Binds {
     Both,
 }
 
-/// A rule for servers that this one does not meet yet.
+/// A rule for servers from which this one deviates.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Missing {
     pub(super) id: String,
     pub(super) lacks: Lacks,
+    /// Whether the deviation is intended.
+    #[serde(default)]
+    pub(super) by_design: bool,
     pub(super) reason: String,
 }
 

@@ -20,29 +20,35 @@ magpie_config::settings! {
     #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(deny_unknown_fields, default)]
     pub struct PublishCheckConfig {
-        /// The URL to which each message is posted. Without it, nothing is checked.
+        /// The URL to which each message is posted. Without it, nothing is checked. Nodes compare
+        /// only whether it is set.
         #[setting(Equal, visibility = Url)]
         pub url: Option<String> = None,
         /// The topic filters of the messages to check.
         #[serde(deserialize_with = "magpie_config::list")]
         #[setting(ClusterWide, visibility = Public)]
         pub filters: Vec<String> = Vec::new(),
-        /// File with a token that is sent as `Authorization: Bearer`. Reloaded by `magpie ctl reload` or SIGHUP.
+        /// File with a bearer token for that URL.
+        ///
+        /// It is sent in the `Authorization` header. Reloaded by `magpie ctl reload` or SIGHUP.
         #[setting(Local)]
         pub token_file: Option<PathBuf> = None,
-        /// PEM file with the CA certificates to trust instead of the system's. Reloaded like `token_file`.
+        /// PEM file with the CAs to trust instead of the system's. It is reloaded like a token.
         #[setting(Local)]
         pub ca_file: Option<PathBuf> = None,
         /// The longest wait for an answer, at most half of `session.publish_deadline`.
         #[serde(with = "humantime_serde")]
         #[setting(Local)]
         pub timeout: Duration = Duration::from_secs(2),
-        /// The treatment of a message that has no valid answer in time: `deny` refuses it, so that its client retries; `allow` publishes it
-        /// unchecked.
+        /// The action without a valid answer in time: `deny` refuses the message, and `allow`
+        /// publishes it unchecked.
+        ///
+        /// After `deny`, the client can retry.
         #[setting(ClusterWide, visibility = Public)]
         pub on_failure: OnFailure = OnFailure::Deny,
-        /// The most concurrent requests of this node. Further messages wait, within the timeout, and
-        /// their users take turns.
+        /// The most concurrent requests of this node.
+        ///
+        /// Further messages wait, within the timeout, and their users take turns.
         #[setting(Local)]
         pub concurrency: usize = 128,
     }

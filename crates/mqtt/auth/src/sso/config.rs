@@ -19,13 +19,18 @@ magpie_config::settings! {
     #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(deny_unknown_fields, default)]
     pub struct SsoConfig {
-        /// The provider's issuer URL, exactly as its tokens name it. It needs `https`, except on loopback. Without it, there is no single sign-on.
+        /// The provider's issuer URL, exactly as its tokens name it. Without it, there is no single
+        /// sign-on.
+        ///
+        /// It needs `https`, except on loopback.
         #[setting(Equal, visibility = Public)]
         pub issuer: Option<String> = None,
         /// The id of the public client that the provider has for the dashboard.
         #[setting(Equal, visibility = Public)]
         pub client_id: Option<String> = None,
-        /// The ids of further applications whose tokens are accepted, such as one for scripts. A token that names any other in `azp` is refused.
+        /// The ids of further applications whose tokens are accepted, such as one for scripts.
+        ///
+        /// A token that names any other in `azp` is refused.
         #[serde(deserialize_with = "magpie_config::list")]
         #[setting(Equal, visibility = Public)]
         pub other_client_ids: Vec<String> = Vec::new(),
@@ -40,13 +45,16 @@ magpie_config::settings! {
         /// The claim with a person's groups or roles: a list, or one value. Dots lead into objects, as in `realm_access.roles`.
         #[setting(Equal, visibility = Public)]
         pub scopes_claim: String = "groups".to_owned(),
-        /// The claim with the person's name for the audit log. A token without it is named by `sub`.
+        /// The claim with the person's name for the audit log.
+        ///
+        /// A token without it is named by `sub`.
         #[setting(Equal, visibility = Public)]
         pub name_claim: String = "email".to_owned(),
         /// The OAuth scopes that the dashboard asks the provider for. Some providers need `groups` here.
         #[setting(Equal, visibility = Public)]
         pub login_scope: String = "openid profile email".to_owned(),
-        /// PEM file with the CA certificates to trust for the provider instead of the system's.
+        /// PEM file with the CAs to trust for the provider instead of the system's. It is not
+        /// reloaded.
         #[setting(Local)]
         pub ca_file: Option<PathBuf> = None,
     }

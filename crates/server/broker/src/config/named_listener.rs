@@ -27,33 +27,50 @@ magpie_config::settings! {
         /// The protocol that carries MQTT: `tcp`, `tls`, `ws` (WebSocket) or `wss` (WebSocket with TLS).
         #[setting(Local, visibility = Public)]
         pub transport: Transport = Transport::Tcp,
-        /// The authenticators of `auth.order` that this listener uses, in that setting's order. SCRAM needs `users`, and the authentication method for
-        /// tokens needs `jwt`.
+        /// The authenticators of `auth.order` that this listener uses. SCRAM needs `users`, and the
+        /// method `JWT` needs `jwt`.
+        ///
+        /// They are tried in the order of `auth.order`.
         #[serde(deserialize_with = "optional_list")]
         #[setting(Local, visibility = Public, default_text = "`auth.order`")]
         pub auth: Option<Vec<Kind>> = None,
         /// Whether this listener accepts anonymous clients.
         #[setting(Local, default_text = "`false` if `auth` is set, or else as at the top level")]
         pub allow_anonymous: Option<bool> = None,
-        /// Maximum number of connections of this listener. Further ones are closed at once. They also count against the node's `max_connections`.
+        /// Maximum number of connections of this listener.
+        ///
+        /// Further ones are closed at once. They also count against the node's `max_connections`.
         #[setting(Local)]
         pub max_connections: Option<usize> = None,
-        /// PEM file with this listener's own certificate, followed by any intermediate CA certificates. Reloaded when it changes.
+        /// PEM file with this listener's certificate chain.
+        ///
+        /// The listener's own certificate comes first. Reloaded when it changes.
         #[setting(Local, default_text = "as at the top level")]
         pub tls_cert: Option<PathBuf> = None,
-        /// PEM file with the private key for this listener's `tls_cert`, without a passphrase. Reloaded when it changes.
+        /// PEM file with this listener's private key.
+        ///
+        /// The key has no passphrase. Reloaded when it changes.
         #[setting(Local, default_text = "as at the top level")]
         pub tls_key: Option<PathBuf> = None,
-        /// PEM file with the CAs that sign the client certificates of this listener. Reloaded when it changes.
+        /// PEM file with the CAs of this listener's clients.
+        ///
+        /// Reloaded when it changes.
         #[setting(Local)]
         pub tls_client_ca: Option<PathBuf> = None,
-        /// Whether a client certificate is `required` or `optional`. Needs `tls_client_ca`.
+        /// Whether a client certificate is `required` or `optional`.
+        ///
+        /// Needs `tls_client_ca`.
         #[setting(Local, visibility = Public, default_text = "`\"required\"`")]
         pub tls_client_cert: Option<ClientCertificate> = None,
-        /// File with the revocation lists (CRLs) of those CAs, in PEM or DER. Reloaded when it changes, which closes the connections that it revokes.
+        /// File with the revocation lists (CRLs) of those CAs.
+        ///
+        /// The format is PEM or DER. Reloaded when it changes, which closes the connections that it
+        /// revokes.
         #[setting(Local)]
         pub tls_client_crl: Option<PathBuf> = None,
-        /// The ALPN names that this listener accepts. An empty list ignores ALPN.
+        /// The ALPN names that this listener accepts.
+        ///
+        /// An empty list ignores ALPN.
         #[serde(deserialize_with = "optional_list")]
         #[setting(
             Local,
@@ -61,14 +78,20 @@ magpie_config::settings! {
             default_text = "`[\"mqtt\"]`, or `[\"http/1.1\"]` for `wss`",
         )]
         pub tls_alpn: Option<Vec<String>> = None,
-        /// The largest TLS record that this listener sends, with its header and encryption, from 256B to 16KiB.
+        /// The largest TLS record that this listener sends.
+        ///
+        /// The size includes the header and the encryption, and is from 256B to 16KiB.
         #[setting(Local)]
         pub tls_record_size: Option<ByteSize> = None,
-        /// Expect a PROXY protocol header, version 1 or 2, on this listener.
+        /// Expect a PROXY protocol header on this listener.
+        ///
+        /// Versions 1 and 2 are accepted.
         #[setting(Local)]
         pub proxy_protocol: bool = false,
-        /// Addresses or CIDR networks of proxies that end TLS, as in `["10.0.0.0/24"]`. If their PROXY header reports a verified client certificate, its
-        /// Common Name counts as if this node had verified it. Needs `proxy_protocol`.
+        /// Addresses or CIDR networks of proxies that end TLS. The node trusts the Common Name of a
+        /// client certificate that their PROXY header reports as verified.
+        ///
+        /// An example is `["10.0.0.0/24"]`. Needs `proxy_protocol`.
         #[serde(deserialize_with = "magpie_config::list")]
         #[setting(Local, visibility = Public)]
         pub proxy_certificates_from: Vec<TrustedNetwork> = Vec::new(),

@@ -39,75 +39,102 @@ magpie_config::settings! {
     #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(deny_unknown_fields, default)]
     pub struct SessionConfig {
-        /// How long a new connection may take to send a complete CONNECT before it is closed.
+        /// How long a new connection may take to send a complete CONNECT.
         #[serde(with = "humantime_serde")]
         #[setting(Local)]
         #[bounds(Duration::from_nanos(1).., "must be longer than 0s")]
         pub connect_timeout: Duration = Limits::default().connect_timeout,
-        /// How long a QoS 1 or 2 PUBLISH may take to be committed, and a CONNECT, SUBSCRIBE or UNSUBSCRIBE to take effect. After that the connection is
-        /// closed without an acknowledgement, so that the client retries. Keep it longer than a leader election.
+        /// How long a PUBLISH, CONNECT, SUBSCRIBE or UNSUBSCRIBE may take before the connection is
+        /// closed without an acknowledgement. Keep it longer than a leader election.
+        ///
+        /// It covers the commit of a QoS 1 or 2 PUBLISH. The client then retries.
         #[serde(with = "humantime_serde")]
         #[setting(Local)]
         #[bounds(Duration::from_nanos(1).., "must be longer than 0s")]
         pub publish_deadline: Duration = Limits::default().answer_timeout,
-        /// The longest Keep Alive. An MQTT 5 client that asks for more, or for none, receives this as Server Keep Alive. 0s means no limit. At most
-        /// 65535s.
+        /// The longest Keep Alive of an MQTT 5 client, at most 65535s; 0s means no limit.
+        ///
+        /// A client that asks for more, or for none, receives this as Server Keep Alive.
         #[serde(with = "humantime_serde")]
         #[setting(Local)]
         #[bounds(..=Duration::from_secs(65_535), "must be at most 65535s")]
         pub keep_alive_max: Duration = Duration::ZERO,
-        /// The longest time that a persistent session and its queued QoS 1 and 2 messages are kept while the client is offline. A longer Session Expiry
-        /// Interval is reduced to this in CONNACK; MQTT 3.1 and 3.1.1 clients with Clean Session 0 get this value. With 0s, sessions end with their
-        /// connections.
+        /// The longest time that a persistent session and its queued messages are kept while the
+        /// client is offline. MQTT 3 clients with Clean Session 0 get this value. With 0s, sessions
+        /// end with their connections.
+        ///
+        /// A longer Session Expiry Interval is reduced to this in CONNACK.
         #[serde(with = "humantime_serde")]
         #[setting(ClusterWide, risk = Lowering(SESSIONS))]
         pub session_expiry_max: Duration = Duration::from_secs(7 * 24 * 3600),
-        /// The Receive Maximum: how many unacknowledged QoS 1 and 2 PUBLISH packets one client may send, 1 to 65535. At the limit, the node stops
-        /// reading from it (backpressure).
+        /// How many unacknowledged QoS 1 and 2 messages one client may send, 1 to 65535.
+        ///
+        /// This is the Receive Maximum. At the limit, the node stops reading from the client
+        /// (backpressure).
         #[setting(Local)]
         #[bounds(1.., "must be at least 1")]
         pub receive_maximum: u16 = Limits::default().receive_maximum,
         /// Whether to disconnect an MQTT 5 client that exceeds the Receive Maximum, with 0x93. paho and MQTT.js exceed it in bursts.
         #[setting(Local)]
         pub enforce_receive_maximum: bool = Limits::default().receive_maximum_enforced,
-        /// The most QoS 1 and 2 messages in flight to one client, 1 to 65535. The client's own Receive Maximum may lower it.
+        /// The most QoS 1 and 2 messages in flight to one client, 1 to 65535.
+        ///
+        /// The client's own Receive Maximum may lower it.
         #[setting(Local)]
         #[bounds(1.., "must be at least 1")]
         pub inflight_max: u16 = Limits::default().inflight_max,
-        /// Whether to keep only about one second of QoS 1 and 2 messages in flight to a client, judged by its acknowledgements, so that SUBACK and
-        /// PUBACK do not wait behind queued messages on a slow link. At least 16 messages and 16KiB are always allowed.
+        /// Whether to keep only about one second of messages in flight to a client, so that
+        /// acknowledgements do not wait behind queued messages on a slow link.
+        ///
+        /// The node judges this by the client's acknowledgements of QoS 1 and 2 messages. At least
+        /// 16 messages and 16KiB are always allowed.
         #[setting(Local)]
         pub adaptive_inflight: bool = true,
         /// QoS 1 and 2 messages of one partition that a session may receive after its oldest unacknowledged one. Each acknowledgement after that one is
         /// stored individually, so delivery from the partition pauses at the limit. Not a setting: only tests change it.
         #[serde(skip)]
         pub ahead_max: u32 = 20_000,
-        /// The largest packet that a client may send, 1KiB to 8MiB, so that a message always fits into a log entry.
+        /// The largest packet that a client may send, 1KiB to 8MiB.
+        ///
+        /// Within these bounds, a message always fits into a log entry.
         #[setting(Local)]
         #[bounds(ByteSize::kib(1)..=ByteSize::mib(8), "must be from 1KiB to 8MiB")]
         pub max_packet_size: ByteSize = ByteSize::b(u64::from(Limits::default().packet_bytes_max)),
-        /// The largest CONNECT, 1KiB to 8MiB; a larger one is refused with 0x95. This bounds the memory that an unauthenticated client can take.
+        /// The largest CONNECT, 1KiB to 8MiB.
+        ///
+        /// A larger one is refused with 0x95. This bounds the memory that an unauthenticated client
+        /// can take.
         #[setting(Local)]
         #[bounds(ByteSize::kib(1)..=ByteSize::mib(8), "must be from 1KiB to 8MiB")]
         pub max_connect_size: ByteSize = ByteSize::kib(64),
-        /// The most subscriptions of one client; further ones are refused with 0x97.
+        /// The most subscriptions of one client.
+        ///
+        /// Further ones are refused with 0x97.
         #[setting(Local)]
         pub max_subscriptions_per_client: u32 = Limits::default().subscriptions_max,
-        /// Rate limit for one client in PUBLISH packets per second, with a burst of one second. 0 means no limit.
+        /// Rate limit for one client in PUBLISH packets per second; 0 means no limit.
+        ///
+        /// A burst of one second is allowed.
         #[setting(Reloaded)]
         pub publish_rate: u32 = 0,
-        /// Rate limit for one client in bytes per second, with a burst of one second. 0 means no limit.
+        /// Rate limit for one client in bytes per second; 0 means no limit.
+        ///
+        /// A burst of one second is allowed.
         #[setting(Reloaded)]
         pub publish_bytes_rate: ByteSize = ByteSize::b(0),
-        /// The bytes that `publish_bytes_rate` counts: each `payload`, or each whole `packet` that can
-        /// cause a write, including properties, subscriptions and wills. Use `packet` for untrusted
-        /// clients.
+        /// The bytes that `publish_bytes_rate` counts: each `payload`, or each whole `packet` that
+        /// can cause a write. Use `packet` for untrusted clients.
+        ///
+        /// Whole packets include properties, subscriptions and wills.
         #[setting(Reloaded, visibility = Public)]
         pub publish_bytes_count: BytesCount = BytesCount::Payload,
-        /// The action when a client exceeds a rate limit: `throttle` pauses reading from it (backpressure); `disconnect` closes its connection with 0x96.
+        /// The action when a client exceeds a rate limit: `throttle` or `disconnect`.
+        ///
+        /// The first pauses reading from the client (backpressure), and the second closes its
+        /// connection with 0x96.
         #[setting(Reloaded, visibility = Public)]
         pub publish_rate_policy: RatePolicy = RatePolicy::Throttle,
-        /// Whether a message that matches several of a client's subscriptions with Subscription Identifiers is sent once per identifier, as Node-RED
+        /// Whether a message is sent once for each matching Subscription Identifier, as Node-RED
         /// needs. Otherwise it is sent once, with all identifiers.
         #[setting(Local)]
         pub copy_per_subscription_id: bool = true,
@@ -115,22 +142,32 @@ magpie_config::settings! {
         #[setting(Local)]
         #[bounds(1..=128, "must be from 1 to 128")]
         pub topic_levels: u16 = Limits::default().topic_levels_max,
-        /// The action when an MQTT 3.1 or 3.1.1 message of QoS 1 or 2 is too large, has too many topic
-        /// levels, or has an invalid delay: `close` disconnects the client without an acknowledgement, so
-        /// that it keeps the message; `drop` acknowledges and drops the message, which frees a client that
-        /// keeps resending it.
+        /// The action when an MQTT 3 message of QoS 1 or 2 exceeds a limit: `close` the connection,
+        /// or acknowledge and `drop` the message.
+        ///
+        /// This applies to a message that is too large, has too many topic levels, or has an
+        /// invalid delay. With `close`, the client gets no acknowledgement and keeps the message;
+        /// `drop` frees a client that keeps resending it.
         #[setting(Reloaded, visibility = Public)]
         pub mqtt3_over_limit: OverLimitPolicy = OverLimitPolicy::Close,
-        /// Whether to validate payloads that an MQTT 5 client marks as UTF-8. An invalid QoS 1 or 2 PUBLISH, or a CONNECT with an invalid Will Message,
-        /// is refused with 0x99; an invalid QoS 0 PUBLISH closes the connection.
+        /// Whether to validate payloads that an MQTT 5 client marks as UTF-8.
+        ///
+        /// An invalid QoS 1 or 2 PUBLISH, or a CONNECT with an invalid Will Message, is refused
+        /// with 0x99; an invalid QoS 0 PUBLISH closes the connection.
         #[setting(Local)]
         pub check_payload_format: bool = false,
-        /// The Server Reference that MQTT 5 clients receive, with reason code 0x9C, when this node drains or stops; for example the host and port of the
-        /// load balancer. Without it they receive 0x8B and reconnect to the same address.
+        /// The Server Reference that MQTT 5 clients receive when this node drains or stops, such as
+        /// the load balancer's address.
+        ///
+        /// It comes with reason code 0x9C. Without it, clients receive 0x8B and reconnect to the
+        /// same address.
         #[setting(Local, visibility = Public)]
         pub server_reference: Option<String> = None,
-        /// The Response Information for MQTT 5 clients that request it: a topic prefix for responses, with `%c` for the Client Identifier, as in
-        /// `"reply/%c/"`. A client whose identifier contains `/`, `+` or `#` gets none. It grants no ACL permission.
+        /// The Response Information for MQTT 5 clients: a topic prefix with `%c` for the client id,
+        /// as in `"reply/%c/"`. It grants no ACL permission.
+        ///
+        /// Only clients that request it receive it. A client whose id contains `/`, `+` or `#` gets
+        /// none.
         #[setting(Local, visibility = Public)]
         pub response_information: Option<String> = None,
     }

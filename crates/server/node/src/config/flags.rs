@@ -89,7 +89,7 @@ fn flag(key: Key) -> Arg {
         .long(key.name.replace('_', "-"))
         .action(ArgAction::Set)
         .value_name(key.value_name.unwrap_or_else(|| value_name(key.value_type)))
-        .help(format!("{}{shown}", first_sentence(&key.documentation)))
+        .help(format!("{}{shown}", first_sentence(key.summary())))
         .long_help(format!("{}{shown}", key.documentation));
     if key.value_type == "bool" {
         arg.num_args(0..=1)

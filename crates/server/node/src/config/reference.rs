@@ -1,4 +1,7 @@
 //! Generates `docs/reference/configuration.md` from the settings.
+//!
+//! The page shows the first paragraph of each doc comment. Tests read the keys and the defaults
+//! from its headings and tables.
 
 use std::fmt::Write as _;
 
@@ -20,20 +23,21 @@ const INTRODUCTION: &str = "\
 3. Environment variables: `MAGPIE_` and the key in capitals, with two underscores after a section, as in `MAGPIE_SESSION__RECEIVE_MAXIMUM=64`.
 4. Flags: the key with dashes, as in `--mqtt-listen 127.0.0.1:1883`. Keys in sections have no flag.
 
-An unknown key is an error. `magpie check-config` takes the same file, variables and flags, and reports all problems at once, each with its location.
-With `--print`, it lists the effective value of every setting and where it came from; secrets are hidden, and URLs show only their scheme, host and port.
-Durations are strings like `\"250ms\"`, `\"10s\"` or `\"90d\"`, up to 1000 years, and sizes are strings like `\"1MiB\"`. Lists are TOML arrays in the file, and comma-separated in
-variables and flags.
+An unknown key is an error. `magpie check-config` takes the same file, variables and flags, and reports all problems at once. With `--print`, it lists the effective value of every
+setting and its source, without secrets.
+
+Durations are strings like `\"250ms\"`, `\"10s\"` or `\"90d\"`, and sizes are strings like `\"1MiB\"`. Lists are TOML arrays in the file, and comma-separated in variables and flags.
+[Limits](limits.md) says what a client sees at each limit.
 
 | Mark | A change takes effect |
 |---|---|
 | ◆ | In the whole cluster, [without a restart](../guides/settings.md) |
 | ↻ | On one node, at a [reload](../guides/settings.md#reload-a-node) |
-| ≡ | At the next start. It must be equal on all nodes, or `magpie ctl alarms` names it. Of `publish_check.url`, only whether it is set is compared |
+| ≡ | At the next start. The setting must be equal on all nodes, or `magpie ctl alarms` names it |
 | none | At the next start |
 
-Secrets are never flags. Set `MAGPIE_CLUSTER_SECRET` and `MAGPIE_API_TOKEN` in the environment, or name files with `cluster_secret_file` and
-`api_token_file`. A leading byte order mark and trailing line ends are not part of a secret.
+Secrets are never flags. Set `MAGPIE_CLUSTER_SECRET` and `MAGPIE_API_TOKEN` in the environment, or name files with `cluster_secret_file` and `api_token_file`. A node reads the
+files of secrets and tokens again, and reopens its audit log, at `magpie ctl reload` or SIGHUP. It reloads the files of certificates, keys, CAs and revocation lists when they change.
 ";
 
 /// The keys that most installations set.
@@ -73,7 +77,7 @@ const SECTIONS: [(&str, &str); 12] = [
     ),
     (
         keys::LISTENER,
-        "## `[listeners.NAME]`: named listeners\n\nEach of up to 64 sections adds a [listener with its own policy](../guides/tls.md#give-each-listener-its-own-policy). A name has up to 32 lower-case \
+        "## `[listeners.NAME]`: named listeners\n\nEach of up to 64 sections adds a [listener with its own policy](../guides/tls.md). A name has up to 32 lower-case \
          letters and digits,\nwith single `_` or `-` between them. Variables look like `MAGPIE_LISTENERS__DEVICES__LISTEN`, with `_` for a `-`.\n",
     ),
     (
@@ -121,10 +125,7 @@ pub fn reference() -> String {
             "\n{heading}\n| key | default | meaning |\n|---|---|---|\n"
         );
         for key in keys::of_section(section) {
-            let meaning = key
-                .documentation
-                .replace("\n\n", "<br>")
-                .replace('|', "\\|");
+            let meaning = key.summary().replace('|', "\\|");
             let mark = match key.scope {
                 Scope::ClusterWide => " ◆",
                 Scope::Equal => " ≡",
