@@ -1,4 +1,4 @@
-// SHA-256 (FIPS 180-4) for short names. ADR 61 explains why it is not a dependency.
+// SHA-256 (FIPS 180-4) for short names. ADR 48 explains why it is not a dependency.
 
 import { toUtf8 } from './bytes.js';
 

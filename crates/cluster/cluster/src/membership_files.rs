@@ -1,5 +1,5 @@
 //! Decides when this node rewrites its files of memberships: to convert those of an older data
-//! format, to compact them, and for an erasure. It rewrites one file at a time. See ADR 55.
+//! format, to compact them, and for an erasure. It rewrites one file at a time. See ADR 23.
 
 use std::io;
 use std::sync::Arc;

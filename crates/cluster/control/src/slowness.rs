@@ -1,5 +1,5 @@
 //! Finds a node that is much slower than the others or keeps crashing, and takes it out of service
-//! (ADRs 52 and 65).
+//! (ADR 52).
 //!
 //! Ping replies carry the results of each node's probes, so all nodes reach the same [`verdict`].
 //!

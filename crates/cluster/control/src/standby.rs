@@ -1,4 +1,4 @@
-//! A standby node: it stays out of service, and measures how complete its copy of the cluster is (ADR 105).
+//! A standby node: it stays out of service, and measures how complete its copy of the cluster is (ADR 22).
 //!
 //! It is a drained node that never returns, and it votes like one. The other nodes learn its role
 //! and its lag from its ping replies (`members/standbys.rs`).

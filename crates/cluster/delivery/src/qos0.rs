@@ -1,4 +1,4 @@
-//! Commits copies of the QoS 0 messages that history rules and sinks store. ADRs 74 and 84 have the
+//! Commits copies of the QoS 0 messages that history rules and sinks store. ADR 74 has the
 //! reasons.
 //!
 //! Subscribers receive such a message in the direct class, and its delivery does not wait for the

@@ -93,7 +93,7 @@ impl Config {
             // A leader that receives nothing may still reach its followers. It suspends its heartbeats when its lease expires, so that they
             // can elect another leader.
             quorum_loss_probe_interval: Some(2 * millis(self.election_max)),
-            // One timer per node starts the heartbeats (ADR 29). Elections do not depend on this switch.
+            // One timer per node starts the heartbeats (ADR 13). Elections do not depend on this switch.
             enable_tick: false,
             // `Candidacy` turns them on.
             enable_elect: false,

@@ -1,4 +1,4 @@
-//! The heartbeats of all groups on a node: one timer starts them, and one request carries those for the same node (ADR 29).
+//! The heartbeats of all groups on a node: one timer starts them, and one request carries those for the same node (ADR 13).
 //!
 //! openraft still creates and handles each group's heartbeat, so leases and elections work as with its own timers. Between rounds, the
 //! heartbeats for read indexes share a request too, if they are ready at the same moment.

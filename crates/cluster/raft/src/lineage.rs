@@ -2,13 +2,19 @@
 //!
 //! All replicas apply the same log, so their lineages agree unless a disk has lost what it had
 //! acknowledged. A lineage is part of the checkpoint, so it outlasts the entries that it describes.
+//!
+//! A loss is detected only if another replica has evidence of it. There is none if every replica of
+//! a write is rolled back, or if the intact replica never learned that a lost write was committed.
+//! There is also none if the newest log segment lacks only its end, or if a clone starts while its
+//! original is stopped or unreachable.
 
 use super::entry::{self, LogId, Nonce};
 pub(super) use super::proto::Lineage;
 use super::proto::TermStart;
 use super::wire;
 
-/// The number of terms that a lineage remembers.
+/// The number of terms that a lineage remembers. A replica that was offline for more elections
+/// cannot detect that the others have lost its writes.
 const TERMS_MAX: usize = 128;
 
 impl Lineage {

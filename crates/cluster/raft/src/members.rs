@@ -281,7 +281,7 @@ impl<M: StateMachine> RaftGroup<M> {
 
     /// Ends this node's leadership of `term` after a failed transfer, and starts an election.
     ///
-    /// openraft would reject proposals for a whole election timeout, which may be longer than the caller allows (ADR 43). Until then it steps
+    /// openraft would reject proposals for a whole election timeout, which may be longer than the caller allows (ADR 2). Until then it steps
     /// down only for a higher vote, so this node votes for `to` in the next term. That is safe: the vote counts only if `to` requests it, and
     /// openraft compares the logs then.
     async fn end_transfer(&self, term: u64, to: NodeId) {

@@ -1,4 +1,4 @@
-//! Refuses the calls of a node that this one cannot call (ADR 65).
+//! Refuses the calls of a node that this one cannot call (ADR 37).
 //!
 //! Leaders dial their followers, so a node whose port is blocked would keep its leaderships while no
 //! request reaches it. The refusal looks like a lost message to Raft, and is therefore always safe.

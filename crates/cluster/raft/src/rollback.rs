@@ -1,4 +1,4 @@
-//! Protects the groups from a node whose disk has gone back to an earlier state (ADR 53).
+//! Protects the groups from a node whose disk has gone back to an earlier state (ADR 6).
 //!
 //! Raft assumes that this never happens, and openraft follows any leader. There are two cases:
 //!

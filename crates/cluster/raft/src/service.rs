@@ -269,7 +269,7 @@ fn stopped(error: impl std::fmt::Display) -> Status {
 
 /// If the log already contains a snapshot's last entry, commits through that entry and returns `true`: the snapshot is not needed.
 ///
-/// openraft would install it, which replaces the state and purges entries that this replica can apply (ADR 43).
+/// openraft would install it, which replaces the state and purges entries that this replica can apply (ADR 2).
 async fn commit_from_log(raft: &Raft, vote: Vote, last: Option<LogId>) -> Result<bool, Status> {
     let is_logged = raft.with_raft_state(move |state| {
         last.is_some_and(|last| state.log_ids.get(last.index) == Some(last))

@@ -79,7 +79,7 @@ pub(super) async fn send(
     )?))
 }
 
-/// Rejects a snapshot whose last entry has a later term than the sender's vote. openraft would panic on it (ADR 43).
+/// Rejects a snapshot whose last entry has a later term than the sender's vote. openraft would panic on it (ADR 2).
 fn check_term(vote: &Vote, meta: &SnapshotMeta) -> Result<(), Status> {
     match meta
         .last_log_id

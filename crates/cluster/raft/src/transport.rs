@@ -210,7 +210,7 @@ impl NetStreamAppend<Types> for MemberClient {
             return Box::pin(async { Ok(results.boxed()) });
         }
         // The connection's task keeps polling the requests after openraft has dropped the replies, so end both together. openraft 0.10.2
-        // also does this (ADR 43).
+        // also does this (ADR 2).
         let ended = CancellationToken::new();
         let input = only_awaited(input, self.target, self.awaited.clone());
         let input = input.take_until(ended.clone().cancelled_owned());
@@ -257,7 +257,7 @@ struct Pending {
 /// Encodes the requests of an append stream, and records each in `unanswered`.
 ///
 /// A read of purged entries would begin at a later entry, which the follower would store under the wrong index. openraft 0.10.2 delays
-/// purges for its readers, and this is a second check (ADR 43). Such a request ends the stream and stays unanswered, so that openraft sees
+/// purges for its readers, and this is a second check (ADR 2). Such a request ends the stream and stays unanswered, so that openraft sees
 /// an error and restarts replication.
 fn requests(
     input: impl Stream<Item = AppendEntriesRequest<Types>>,
@@ -328,7 +328,7 @@ fn append_results(
                         };
                         match wire::to_append_result(reply) {
                             // The next request ends at the same entry, and this older reply must not confirm a read for it. openraft
-                            // 0.10.2 also ensures that (ADR 43). Skip it: the next reply reports the same entry.
+                            // 0.10.2 also ensures that (ADR 2). Skip it: the next reply reports the same entry.
                             Ok(Ok(_)) if is_next_empty => {}
                             Ok(result) => return Some((Ok(result), state)),
                             Err(status) => break status,

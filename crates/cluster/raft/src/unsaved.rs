@@ -1,6 +1,6 @@
 //! Counts the commands that a group's checkpoint lacks, and earmarks the disk space to write them.
 //!
-//! A checkpoint that runs out of space waits, and every later delete waits behind it (ADR 95).
+//! A checkpoint that runs out of space waits, and every later delete waits behind it (ADR 20).
 
 use magpie_storage::{Earmark, FreeSpace};
 

@@ -48,7 +48,7 @@ pub(super) fn to_log_id(id: proto::LogId) -> LogId {
 
 /// Whether the leader with this vote can know that the entry is committed, which requires that the entry is not from a later term.
 ///
-/// A stalled node can pair its old vote with a later checkpoint (ADR 43). A follower that accepted the pair would apply entries that a
+/// A stalled node can pair its old vote with a later checkpoint (ADR 2). A follower that accepted the pair would apply entries that a
 /// later leader has replaced, so both sender and receiver check this.
 pub(super) fn is_known_to(vote: &Vote, committed: &LogId) -> bool {
     entry::term_of(committed) <= vote.leader_id.term

@@ -1,5 +1,5 @@
 //! Sends frequent calls on streams that stay open, which costs less than a request for each
-//! (ADR 49, ADR 82).
+//! (ADR 13).
 //!
 //! A stream has at most one call in flight, so no call waits for the reply to another.
 

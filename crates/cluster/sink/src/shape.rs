@@ -1,4 +1,4 @@
-//! Evaluates a sink's condition and template for each message, with MiniJinja. ADR 98 has the reasons.
+//! Evaluates a sink's condition and template for each message, with MiniJinja. ADR 27 has the reasons.
 //!
 //! The operator writes both, and clients write the values. So the work and the output of one
 //! evaluation are bounded, and no value leaves the place that the template gives it.

@@ -1,4 +1,4 @@
-//! A directory: a derived file that names the runs in which each topic and each sender has entries. See ADR 46.
+//! A directory: a derived file that names the runs in which each topic and each sender has entries. See ADR 25.
 //!
 //! It has the format of a run, and the name `SERIES-ABOVE-UPTO.directory`. The position of each entry is the first of the run that it is about.
 //!

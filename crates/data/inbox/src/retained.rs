@@ -4,6 +4,12 @@
 //! until all are acknowledged, and then [`RetainHandling::DoNotSend`]. If the connection breaks in between, the next one reads them again, except
 //! those that the session has stored as sent or done. [`RetainHandling::SendIfNew`] replaces `Send` if the subscription began without a connection,
 //! because the HTTP API created it or its suspension ended. Such a subscription also receives the QoS 0 messages.
+//!
+//! The session stores one start for each subscription, and does not tell the copies of a message
+//! apart. So after a break between the copies for several subscriptions, only one may arrive. After
+//! a repeated SUBSCRIBE, a message that was published since the first one may arrive only as an
+//! ordinary message. Nothing is resent if the client unsubscribes and its node dies right
+//! afterwards. After a takeover, the client may receive a PUBREL for a completed message.
 
 use std::collections::{HashSet, VecDeque};
 use std::mem;

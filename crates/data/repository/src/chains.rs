@@ -1,4 +1,4 @@
-//! The chains of a cluster: each is a full backup with those that continue it, as their `base` says. See ADR 42.
+//! The chains of a cluster: each is a full backup with those that continue it, as their `base` says. See ADR 36.
 
 use std::collections::{BTreeSet, HashMap};
 use std::num::NonZeroUsize;

@@ -1,4 +1,4 @@
-//! Stores backups in a directory or in an S3 bucket. `magpie_backup` has their format, and ADRs 36 and 42 the reasons. Everything here blocks.
+//! Stores backups in a directory or in an S3 bucket. `magpie_backup` has their format, and ADR 36 the reasons. Everything here blocks.
 //!
 //! | module | job |
 //! |---|---|

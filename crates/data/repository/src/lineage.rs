@@ -1,4 +1,4 @@
-//! Tells a cluster's successors from its copies, in a location that has the backups of several clusters. See ADR 42.
+//! Tells a cluster's successors from its copies, in a location that has the backups of several clusters. See ADR 36.
 //!
 //! A restore makes a related cluster. If the old one took no backup afterwards, the new one has *succeeded* it. Otherwise the two ran side by
 //! side, as after a rehearsal, and only the operator knows which one counts.

@@ -1,5 +1,5 @@
 //! The tables of a state that a checkpoint keeps in append-only files, and not in the store. Their
-//! rows are divided into shards, each of which has one file. See ADR 55.
+//! rows are divided into shards, each of which has one file. See ADR 23.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,4 @@
-//! The free space on a node's disk, and the part of it that is already spoken for (ADR 95).
+//! The free space on a node's disk, and the part of it that is already spoken for (ADR 20).
 //!
 //! Deleting data takes space before it frees any: the delete is logged and checkpointed behind all
 //! that was accepted earlier, and only a rewrite shrinks the store. So the node must refuse

@@ -1,5 +1,5 @@
 //! The passwords that were verified, as fast keyed hashes in memory. Nodes exchange entries, so that the clients of a failed node need no
-//! slow check elsewhere (ADR 28).
+//! slow check elsewhere (ADR 15).
 //!
 //! An entry belongs to a user name *and* its stored hash. A changed password or a removed user therefore never finds an old entry.
 

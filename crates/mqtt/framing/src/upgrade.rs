@@ -22,6 +22,9 @@ pub struct Rules<'a> {
     /// The path of the request, without its query.
     pub path: &'a str,
     /// The allowed origins, such as `https://example.com`. If empty, all are allowed, subject to the next two fields.
+    ///
+    /// React Native sends the server's own address as its origin. Such an origin is not allowed in
+    /// general, because a web page could then reach the server through DNS rebinding.
     pub origins: &'a [String],
     /// The listener is reachable only from this machine. Any page in a local browser could then act as a local client, so if `origins` is empty, only
     /// pages served from this machine are allowed.

@@ -1,4 +1,4 @@
-//! Decides whether a client has abandoned its CONNECT (ADR 51).
+//! Decides whether a client has abandoned its CONNECT (ADR 38).
 //!
 //! Such a CONNECT must not take over the client's next connection, leave a will, or end a session.
 //! A close alone proves nothing: a client may send all its packets at once and close, or half-close
@@ -6,6 +6,10 @@
 //! [overdue](Attach::is_overdue).
 //!
 //! The listener asks before the first read, and the connection task after each wait before CONNACK.
+//!
+//! Three cases still take effect: a CONNECT that is abandoned within a second, one that the network
+//! or a stalled node delays until after the client's retry, and one that commits late. A stalled
+//! node also misses a close that waits behind more than about 60 KB of data.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};

@@ -1,4 +1,4 @@
-//! Sends the history of a backup to the running cluster that awaits it. See ADR 46.
+//! Sends the history of a backup to the running cluster that awaits it. See ADR 21.
 //!
 //! It works in passes. Each asks the leaders what they lack, and reads the files that have it, the newest first. So it keeps no state of its
 //! own: it can be interrupted at any time, and a piece that a failover loses is sent in the next pass.

@@ -1,5 +1,5 @@
 //! Turns chats in JSON Lines into a backup. docs/reference/import-format.md has the format, and
-//! ADR 59 the reasons. Everything here blocks.
+//! ADR 21 the reasons. Everything here blocks.
 //!
 //! No table grows with the input. Each pass reads one sorted stream, and feeds later ones:
 //!

@@ -52,7 +52,8 @@ pub fn sync_on_any_volume(file: &File) -> io::Result<()> {
         })
 }
 
-/// Does nothing, because macOS has no `posix_fadvise`.
+/// Does nothing, because macOS has no `posix_fadvise`. The verification of a history file may
+/// therefore read from the page cache, and miss damage on the disk.
 pub const fn evict(_file: &File) {}
 
 /// Uses `F_GETPATH`.

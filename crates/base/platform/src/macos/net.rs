@@ -30,7 +30,8 @@ pub fn inherit_keepalive(listener: &impl AsFd, accepted: &impl AsFd) {
     }
 }
 
-/// The time is always zero, because the kernel does not report when data arrived.
+/// The time is always zero, because the kernel does not report when data arrived. After a stall, a
+/// node therefore accepts the CONNECTs that clients have abandoned meanwhile.
 pub fn silence_if_closed(socket: &impl AsFd) -> Option<Duration> {
     let mut entry = libc::pollfd {
         fd: socket.as_fd().as_raw_fd(),

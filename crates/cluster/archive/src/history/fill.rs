@@ -1,4 +1,4 @@
-//! Takes the history that a restore has left in its backup. See ADR 46.
+//! Takes the history that a restore has left in its backup. See ADR 21.
 //!
 //! `magpie ctl restore-history` sends pieces through any node to each partition's leader. The other replicas copy them as they copy any hole.
 //! The wait ends only when a majority has everything, so until then a piece that is lost with its node can be sent again.

@@ -1,5 +1,5 @@
 //! The pass that removes erased topics and users from this node's old history files. One pass serves all erasures of a period, and takes
-//! turns with batches, merges and repairs for each file. See ADR 46.
+//! turns with batches, merges and repairs for each file. See ADR 26.
 
 use std::sync::Arc;
 use std::time::Duration;

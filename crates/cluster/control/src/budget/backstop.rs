@@ -1,4 +1,4 @@
-//! Lowers a node's offer when its measured memory shows that the estimates are too low (ADR 94).
+//! Lowers a node's offer when its measured memory shows that the estimates are too low (ADR 68).
 //!
 //! The ceiling compares estimates with the budget, so memory that no estimate counts could fill the
 //! node. The backstop scales the offer by the ratio between the estimate and the measurement. The

@@ -1,7 +1,7 @@
 //! Decides which messages the disks can take: this node's, and those of the message's partition.
 //!
 //! A replica cannot refuse what its leader sends. If publishers on other nodes filled the disks of
-//! a majority, the partition could not even commit the deletes that would free them (ADR 95).
+//! a majority, the partition could not even commit the deletes that would free them (ADR 20).
 //! Only the state can tell a new session from a resumed one, so the leader commits the shortage for those.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Finds the links that work in only one direction, or only for small packets (ADR 65).
+//! Finds the links that work in only one direction, or only for small packets (ADR 37).
 //!
 //! Each direction has its own connections. A link is *one-way* if a member's pings keep arriving
 //! and say that it hears this node, while this node's pings get no reply. A dead member or a cut in

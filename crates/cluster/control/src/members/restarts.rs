@@ -1,4 +1,4 @@
-//! Finds a member that keeps crashing, from the incarnations that it announces (ADR 65).
+//! Finds a member that keeps crashing, from the incarnations that it announces (ADR 52).
 //!
 //! Each of its incarnations is healthy while it lasts, so no probe shows the fault. Every node keeps
 //! this record in memory. This module reads no clock.

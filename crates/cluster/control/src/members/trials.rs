@@ -1,7 +1,8 @@
-//! Tries the routes to a member with large packets, as real work has them (ADR 65).
+//! Tries the routes to a member with large packets, as real work has them (ADR 37).
 //!
 //! Small pings pass a link with a wrong MTU, so they cannot choose the route alone. Each trial uses
 //! new connections: a busy connection is slow on any route, and the route would flap under load.
+//! If all links lose large packets, no route works, and a node that restarts does not become ready.
 
 use std::pin::pin;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 //! A session and its messages are in different partitions. If the report followed the eviction, a
 //! client could resume in between, and pass over the gap unaware. So the leader sends the report
 //! through its outbox, and evicts only when every partition has committed it. If the leader fails
-//! in between, the flags are set although nothing is lost yet. ADR 86 has the alternatives.
+//! in between, the flags are set although nothing is lost yet. ADR 9 has the alternatives.
 
 use std::collections::HashMap;
 use std::time::Duration;

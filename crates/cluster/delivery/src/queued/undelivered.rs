@@ -1,7 +1,7 @@
 //! Determines which messages are still needed, by querying the partitions that hold the sessions.
 //!
 //! Retention calls this before it trims the log or deletes kept messages. This module changes no state.
-//! A partition is asked only about the topics that the summary of its filters matches (ADR 96).
+//! A partition is asked only about the topics that the summary of its filters matches (ADR 45).
 
 mod known;
 pub(crate) mod serve;

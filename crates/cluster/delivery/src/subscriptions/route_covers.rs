@@ -1,5 +1,5 @@
 //! The setting `route_covers`: wide filters that a node registers in place of its clients' narrower
-//! ones (ADR 96).
+//! ones (ADR 45).
 //!
 //! A cover is an ordinary filter to the rest of the cluster, so a SUBSCRIBE waits for it as for any
 //! other. The list never changes while the node runs, so a filter is removed under the cover under

@@ -71,7 +71,7 @@ impl Attach {
     /// No client gives up on a CONNECT sooner than this.
     pub const GIVES_UP_AFTER: Duration = Duration::from_secs(1);
 
-    /// Whether a client that has `waited` so long for CONNACK may have given up (ADR 51).
+    /// Whether a client that has `waited` so long for CONNACK may have given up (ADR 38).
     pub fn is_overdue(waited: Duration) -> bool {
         waited >= Self::GIVES_UP_AFTER
     }

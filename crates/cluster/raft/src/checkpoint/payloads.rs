@@ -1,6 +1,6 @@
 //! Keeps the values of a [`RecordTable`] out of the store: they go to payload files, and a catalog finds them. Since data format 5.
 //!
-//! The catalog consists of [pages](page), which are rows that only the checkpoint sees. So a change has three steps (ADR 32):
+//! The catalog consists of [pages](page), which are rows that only the checkpoint sees. So a change has three steps (ADR 10):
 //!
 //! 1. Append the new records to the files, which results in an [`Update`], and [sync](Payloads::sync).
 //! 2. The checkpoint writes the update's rows together with all others.

@@ -1,4 +1,4 @@
-//! Keeps the rows of [`ShardedTables`] out of the store. Since data format 7; see ADR 55.
+//! Keeps the rows of [`ShardedTables`] out of the store. Since data format 7; see ADR 23.
 //!
 //! Each shard has one append-only file of [records], whose length and checksum commit with the
 //! checkpoint's other rows, in the [catalog]. The state has all these rows in memory, so a checkpoint

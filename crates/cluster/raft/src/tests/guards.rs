@@ -1,4 +1,4 @@
-//! The guards around openraft, and the defects that it has fixed since they needed one (ADR 43).
+//! The guards around openraft, and the defects that it has fixed since they needed one (ADR 2).
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, mpsc};

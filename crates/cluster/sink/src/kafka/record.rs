@@ -55,6 +55,8 @@ pub(crate) fn record(event: &Event) -> Record {
         timestamp_type: TimestampType::Creation,
         offset: 0,
         sequence: records::NO_SEQUENCE,
+        // The producer is not idempotent, so a timeout, a lost connection or
+        // `NOT_ENOUGH_REPLICAS_AFTER_APPEND` can repeat records.
         producer_id: records::NO_PRODUCER_ID,
         producer_epoch: records::NO_PRODUCER_EPOCH,
         partition_leader_epoch: records::NO_PARTITION_LEADER_EPOCH,

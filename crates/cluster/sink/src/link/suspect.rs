@@ -1,4 +1,4 @@
-//! Decides whether a receiver that closes its connections without a reason has rejected a message. See ADR 42.
+//! Decides whether a receiver that closes its connections without a reason has rejected a message. See ADR 33.
 //!
 //! An outage looks the same, so the message must have a known defect, and the receiver must show that it works. It does so by accepting a
 //! *witness*, a later message of another topic, on the connection that it then closes on the suspect. A rate limit looks the same too, so

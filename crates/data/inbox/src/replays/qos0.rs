@@ -2,7 +2,7 @@
 //!
 //! A live QoS 0 message has no position, and its copy gets one only later. Both have the same time,
 //! however. Messages before the *cut* come from history, and are discarded if they also arrive live.
-//! All others come live, and are skipped in history. ADR 84 explains how the nodes agree on the cut.
+//! All others come live, and are skipped in history. ADR 74 explains how the nodes agree on the cut.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! The pending erasures of a partition, from their commit until every replica has cleared its disk. See ADRs 26 and 46.
+//! The pending erasures of a partition, from their commit until every replica has cleared its disk. See ADR 26.
 //!
 //! ```text
 //!   cleared ≤ forgotten ≤ released ≤ the newest erasure

@@ -1,7 +1,7 @@
 //! The sources of a copy: the messages whose text a push event or a dead letter repeats.
 //!
 //! A copy names them in its user properties, because mailboxes, history and the backlogs of sinks
-//! keep only the message of a record. ADR 88 has the reasons.
+//! keep only the message of a record. ADR 26 has the reasons.
 
 use std::ops::Range;
 

@@ -1,5 +1,5 @@
 //! `/configuration`: settings, ACL rules, history rules, sinks, service users and API keys as one
-//! document (ADR 58).
+//! document (ADR 57).
 //!
 //! Each section has a module that exports it, and that checks it and adds its differences to a
 //! plan. Nothing is committed until the whole plan stands.

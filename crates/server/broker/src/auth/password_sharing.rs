@@ -1,4 +1,4 @@
-//! Keeps the verified passwords of connected users in the cache, and shares the cache with the other nodes (ADR 28).
+//! Keeps the verified passwords of connected users in the cache, and shares the cache with the other nodes (ADR 15).
 //!
 //! Sharing is best effort: a lost entry costs one slow check, and is sent again at its next renewal.
 

@@ -1,5 +1,5 @@
 //! The notices that tell a client when its retained messages, or the queue of its resumed session,
-//! have ended (ADR 97).
+//! have ended (ADR 75).
 
 use std::collections::VecDeque;
 use std::task::Context;

@@ -1,4 +1,4 @@
-//! Commits a receipt when the client acknowledges a message whose publisher has asked for that (ADR 97).
+//! Commits a receipt when the client acknowledges a message whose publisher has asked for that (ADR 75).
 //!
 //! The delivery counts as done only after that commit. So after a crash, a persistent session or a
 //! share group has either the receipt or the message.

@@ -1,4 +1,4 @@
-//! Exchanges the keys of TLS session tickets with the other nodes, outside Raft, so that none reaches a disk (ADR 28).
+//! Exchanges the keys of TLS session tickets with the other nodes, outside Raft, so that none reaches a disk (ADR 15).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

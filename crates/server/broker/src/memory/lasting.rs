@@ -1,5 +1,5 @@
 //! Finds the part of the measured memory that closing connections would not free. The cluster's
-//! backstop compares it with the estimates of the replicated state (ADR 94).
+//! backstop compares it with the estimates of the replicated state (ADR 68).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The bounds that hold for all settings of a type, wherever a value comes from (ADR 71). The
+//! The bounds that hold for all settings of a type, wherever a value comes from (ADR 57). The
 //! sections check the narrower ranges of their own settings.
 
 use std::time::Duration;

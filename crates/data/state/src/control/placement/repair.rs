@@ -1,4 +1,7 @@
-//! The steps that give each partition its number of live replicas (ADR 91).
+//! The steps that give each partition its number of live replicas (ADR 22).
+//!
+//! A rebuild moves no other replica to free up capacity. In a nearly full cluster, a replica can
+//! therefore fit nowhere although another arrangement would hold it.
 
 use std::cmp::Reverse;
 use std::fmt;

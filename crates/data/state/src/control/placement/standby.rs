@@ -1,4 +1,4 @@
-//! Gives a standby node a replica of every partition, whatever the zones (ADR 105).
+//! Gives a standby node a replica of every partition, whatever the zones (ADR 22).
 
 use std::collections::BTreeSet;
 

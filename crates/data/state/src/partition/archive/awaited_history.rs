@@ -1,4 +1,4 @@
-//! The history that a restore has left in its backup, until `ctl restore-history` has copied it. See ADR 46.
+//! The history that a restore has left in its backup, until `ctl restore-history` has copied it. See ADR 21.
 
 use crate::partition::PartitionState;
 use crate::wire::layout;

@@ -1,5 +1,5 @@
 //! The topics to which a partition has sent copies of its messages: push events with previews, and
-//! dead letters. Since data format 9; see ADR 88.
+//! dead letters. Since data format 9; see ADR 26.
 //!
 //! An erasure follows the copies through the outbox, which keeps their order. So a copy either
 //! precedes the erasure in its own partition, or is checked here before it is sent.

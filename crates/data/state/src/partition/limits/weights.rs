@@ -1,4 +1,4 @@
-//! The weights of the estimate of [memory](super::memory). See ADR 94.
+//! The weights of the estimate of [memory](super::memory). See ADR 68.
 //!
 //! The constants in each table belong to data format 8, and never change. From format 9 on, the
 //! leader commits weights that correct them, so a release can tune the estimate without a format.

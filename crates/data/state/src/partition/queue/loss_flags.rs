@@ -1,5 +1,5 @@
 //! Sends the records that flag sessions before this partition evicts their messages. Since data
-//! format 9; see ADR 86.
+//! format 9; see ADR 9.
 //!
 //! These records ignore the limit of the outbox, because they must not be dropped. The leader
 //! bounds them by waiting for their targets.

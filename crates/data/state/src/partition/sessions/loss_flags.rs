@@ -1,5 +1,5 @@
 //! The flag that makes CONNACK and the `connected` event report lost queued messages. Since data
-//! format 9; see ADR 86.
+//! format 9; see ADR 9.
 //!
 //! ```text
 //!             a loss                  attach                  Confirm

@@ -1,5 +1,5 @@
 //! Makes sled free the pages that it has loaded. Left alone, it keeps most of a store in memory,
-//! whatever the size of its cache (ADR 67).
+//! whatever the size of its cache (ADR 66).
 //!
 //! Its cache has 256 shards. A shard evicts only after every 64 accesses, and always keeps one
 //! page. A page has 8 to 16 rows, and a scan accesses it once. So this module adds lookups in

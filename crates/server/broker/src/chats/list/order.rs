@@ -1,4 +1,4 @@
-//! Remembers the order of the chats of a list that is being read page by page (ADR 76).
+//! Remembers the order of the chats of a list that is being read page by page (ADR 34).
 //!
 //! Ordering takes a read of every chat, so a list would be quadratic if each page did that. A node
 //! orders the remaining chats when it first serves a later page, and then reads only the chats of

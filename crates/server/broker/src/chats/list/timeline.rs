@@ -1,4 +1,4 @@
-//! A user's timeline: the history of many chats, merged by time, newest first (ADR 101).
+//! A user's timeline: the history of many chats, merged by time, newest first (ADR 34).
 //!
 //! A page outlines the newest message of each topic, outlines more of those topics that can reach
 //! the page, and then reads only the messages on it. Outlines have no payloads.
