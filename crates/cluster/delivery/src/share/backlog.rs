@@ -4,18 +4,20 @@
 //! This is apart from the dispatcher, which does not look at groups without a connected member.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
 use std::io;
-use std::ops::Bound;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_codec::{TopicFilter, TopicName};
+use magpie_failpoint::{Exempt, exempt};
 use magpie_partitions::index::PartitionIndex;
 use magpie_partitions::query::{no_replica, partition_id, replica, unavailable};
 use magpie_partitions::replica_task::Partition;
-use magpie_state::partition::{PartitionState, Unfinished};
+use magpie_state::partition::{PartitionState, ShareGroups, Unfinished};
 use magpie_state::{PartitionId, Position, ShareGroupId};
-use tokio::time::Instant;
+
 use tonic::Status;
 
 use super::Shares;
@@ -25,13 +27,8 @@ use crate::queued::fetch::{Fetch, Reader};
 
 const LOG: &str = "magpie_cluster::share::backlog";
 
-/// A measurement answers all requests for at least this long, and for this many times its duration.
-/// That bounds the work for any number of groups and of requests.
-const VALID_FOR_MIN: Duration = Duration::from_millis(250);
-const VALID_FACTOR: u32 = 20;
-const VALID_FOR_MAX: Duration = Duration::from_secs(30);
 /// The most subscriptions in one reply, and the most bytes of their filters.
-const PAGE_GROUPS: usize = 1000;
+pub(super) const PAGE_GROUPS: usize = 1000;
 const PAGE_BYTES: usize = 256 << 10;
 /// The most reads that one count makes to pass the expired and erased messages at the head of backlogs.
 const HEAD_READS_MAX: usize = 64;
@@ -42,9 +39,6 @@ const LOOK_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Default)]
 pub(super) struct Backlogs {
     tallies: BTreeMap<ShareGroupId, GroupTally>,
-    /// The last measurement, by subscription.
-    reports: BTreeMap<String, proto::ShareGroupReport>,
-    valid_until: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -108,6 +102,28 @@ impl HeadFinder<'_> {
             head.after = page.upto;
             (fetch.after, fetch.bytes_max) = (page.upto, usize::MAX);
         }
+    }
+
+    /// When the message at `position` was published. The times of the index never fall, so they lie
+    /// in the future after the clocks were set back. Then the message itself is read.
+    async fn published_ms(
+        &mut self,
+        filter: &TopicFilter,
+        position: Position,
+        indexed_ms: u64,
+    ) -> u64 {
+        if indexed_ms <= self.reader.partitions.clock.later_ms() || self.reads_left == 0 {
+            return indexed_ms;
+        }
+        self.reads_left -= 1;
+        let fetch = Fetch {
+            filters: vec![filter.clone()],
+            after: Position(position.0 - 1),
+            bytes_max: 1,
+        };
+        let page = self.reader.matching_once(&fetch).await;
+        let first = page.iter().flat_map(|it| &it.items).next();
+        first.map_or(indexed_ms, |it| it.published_ms)
     }
 }
 
@@ -190,32 +206,40 @@ impl Shares {
             .and_then(|it| it.upgrade());
         let backlogs = backlogs.ok_or_else(|| Status::unavailable("this replica does not lead"))?;
         let mut backlogs = backlogs.lock().await;
-        if backlogs.valid_until.is_none_or(|it| it <= Instant::now()) {
-            let attempts_max = self.partitions.config.settings.get().share_attempts_max;
-            let finder = self.head_finder(partition, &group);
-            let measuring = backlogs.measure(&group, &index, finder, attempts_max);
-            measuring.await.map_err(unavailable)?;
-        }
-        Ok(backlogs.page(&request))
+        let attempts_max = self.partitions.config.settings.get().share_attempts_max;
+        let finder = self.head_finder(partition, &group);
+        let measuring = backlogs.measure(&request, &group, &index, finder, attempts_max);
+        let reply = exempt_if_watched(&request.watched, measuring).await;
+        reply.map_err(unavailable)
     }
 }
 
 impl Backlogs {
+    /// Measures only the subscriptions of the requested page.
     async fn measure(
         &mut self,
+        request: &proto::ShareGroupsRequest,
         group: &Partition,
         index: &PartitionIndex,
         mut finder: HeadFinder<'_>,
         attempts_max: u8,
-    ) -> io::Result<()> {
-        let began = Instant::now();
+    ) -> io::Result<proto::ShareGroupsReply> {
+        let limit = (request.limit as usize).clamp(1, PAGE_GROUPS);
         let filters = group.with_state(|state| {
             let groups = state.share_groups();
-            self.tallies.retain(|id, _| groups.get(*id).is_some());
-            Vec::from_iter(groups.subscriptions().cloned())
+            if self.tallies.len() > 2 * groups.count() {
+                self.tallies.retain(|id, _| groups.get(*id).is_some());
+            }
+            select(groups, request, limit + 1)
         });
-        let mut reports = BTreeMap::new();
-        for filter in BTreeSet::from_iter(filters) {
+        let mut reply = proto::ShareGroupsReply::default();
+        let mut bytes = 0;
+        for filter in filters {
+            if reply.groups.len() == limit || bytes >= PAGE_BYTES {
+                reply.has_more = true;
+                break;
+            }
+            bytes += filter.as_str().len();
             let upto = Position::end_of(group.applied());
             let (mut report, live) = group.with_state(|it| read(it, &filter, attempts_max));
             if let Some((id, unfinished)) = live {
@@ -232,43 +256,49 @@ impl Backlogs {
                 let firsts = tallies()
                     .filter_map(Tally::first)
                     .chain(unfinished.oldest_open);
-                report.oldest_published_ms = firsts.filter_map(|it| index.published_ms(it)).min();
+                let dated = firsts.filter_map(|it| Some((index.published_ms(it)?, it)));
+                if let Some((indexed_ms, oldest)) = dated.min() {
+                    let published_ms = finder.published_ms(&filter, oldest, indexed_ms).await;
+                    report.oldest_published_ms = Some(published_ms);
+                }
             }
-            reports.insert(report.subscription.clone(), report);
+            reply.groups.push(report);
             tokio::task::consume_budget().await;
         }
-        self.reports = reports;
-        let valid_for = (began.elapsed() * VALID_FACTOR).clamp(VALID_FOR_MIN, VALID_FOR_MAX);
-        self.valid_until = Some(Instant::now() + valid_for);
-        Ok(())
+        Ok(reply)
     }
+}
 
-    fn page(&self, request: &proto::ShareGroupsRequest) -> proto::ShareGroupsReply {
-        let wanted = request.filter.as_str();
-        let is_wanted = |subscription: &str| {
-            [
-                Some(""),
-                Some(subscription),
-                subscription.splitn(3, '/').nth(2),
-            ]
-            .contains(&Some(wanted))
-        };
-        let after = (Bound::Excluded(request.after.as_str()), Bound::Unbounded);
-        let mut reply = proto::ShareGroupsReply::default();
-        let mut bytes = 0;
-        for (subscription, report) in self.reports.range::<str, _>(after) {
-            if !is_wanted(subscription) {
-                continue;
-            }
-            if reply.groups.len() == PAGE_GROUPS || bytes >= PAGE_BYTES {
-                reply.has_more = true;
-                break;
-            }
-            bytes += subscription.len();
-            reply.groups.push(report.clone());
-        }
-        reply
+/// At least the first `limit` subscriptions that a request asks for, if there are so many.
+fn select(
+    groups: &ShareGroups,
+    request: &proto::ShareGroupsRequest,
+    limit: usize,
+) -> BTreeSet<TopicFilter> {
+    let after = request.after.as_str();
+    if !request.watched.is_empty() {
+        let watched = request.watched.iter().filter_map(|it| {
+            let group = groups.named(&TopicFilter::try_from(it.as_str()).ok()?)?;
+            Some(group.filter())
+        });
+        let all = watched.chain(groups.with_failures());
+        return all.filter(|it| it.as_str() > after).cloned().collect();
     }
+    let wanted = request.filter.as_str();
+    let is_wanted = |it: &&TopicFilter| ["", it.as_str(), it.filter()].contains(&wanted);
+    let lists = groups.subscriptions_after(after).into_iter();
+    let firsts = lists.flat_map(|it| it.filter(is_wanted).take(limit));
+    firsts.cloned().collect()
+}
+
+/// The watched subscriptions are measured periodically, so every probe of the generator of costs may
+/// meet them. Their number is bounded. All other requests count.
+pub(super) async fn exempt_if_watched<T>(watched: &[String], work: impl Future<Output = T>) -> T {
+    if watched.is_empty() {
+        return work.await;
+    }
+    let mut work = pin!(work);
+    poll_fn(|context| exempt(Exempt::FromAll, || work.as_mut().poll(context))).await
 }
 
 impl GroupTally {

@@ -12,6 +12,7 @@ use magpie_state::{PartitionId, Version};
 use tokio::time::Instant;
 
 use super::Shares;
+use super::backlog::{PAGE_GROUPS, exempt_if_watched};
 use crate::proto;
 
 /// The timeout of one leader's report.
@@ -73,33 +74,41 @@ pub struct ShareOverview {
 }
 
 impl Shares {
-    /// The shared subscriptions that follow `after`. Unless `filter` is empty, these are only that
-    /// subscription, or those with that topic filter.
-    pub fn status<'a>(&'a self, filter: &'a str, after: &'a str) -> BoxFuture<'a, SharePage> {
-        Box::pin(async move {
-            let ask = |partition: PartitionId| {
-                let request = proto::ShareGroupsRequest {
-                    partition: partition.0.into(),
-                    after: after.to_owned(),
-                    filter: filter.to_owned(),
-                };
-                self.partitions
-                    .calls
-                    .leader(partition, request, REPORT_WITHIN)
+    /// Up to `limit` shared subscriptions that follow `after`. Unless `filter` is empty, these are
+    /// only that subscription, or those with that topic filter.
+    pub fn status(&self, filter: &str, after: &str, limit: usize) -> BoxFuture<'_, SharePage> {
+        Box::pin(self.page(proto::ShareGroupsRequest {
+            after: after.to_owned(),
+            filter: filter.to_owned(),
+            limit: limit as u32,
+            ..Default::default()
+        }))
+    }
+
+    async fn page(&self, request: proto::ShareGroupsRequest) -> SharePage {
+        let ask = |partition: PartitionId| {
+            let request = proto::ShareGroupsRequest {
+                partition: partition.0.into(),
+                ..request.clone()
             };
-            let replies = join_all(self.partitions.all().map(ask)).await;
-            let replies = Vec::from_iter(replies.into_iter().map(Result::ok));
-            let mut page = add_up(&replies, self.partitions.clock.later_ms());
-            for group in page.groups.iter_mut().filter(|it| !it.is_complete) {
-                // A filter without a wildcard concerns only one partition.
-                let filter = TopicFilter::try_from(group.subscription.as_str());
-                let concerned = filter.iter().flat_map(|it| self.partitions.of_filter(it));
-                group.is_complete = concerned
-                    .map(|it| &replies[usize::from(it.0)])
-                    .all(Option::is_some);
-            }
-            page
-        })
+            self.partitions
+                .calls
+                .leader(partition, request, REPORT_WITHIN)
+        };
+        let replies = join_all(self.partitions.all().map(ask)).await;
+        let replies = Vec::from_iter(replies.into_iter().map(Result::ok));
+        let mut page = add_up(&replies, self.partitions.clock.later_ms());
+        page.has_more |= page.groups.len() > request.limit as usize;
+        page.groups.truncate(request.limit as usize);
+        for group in page.groups.iter_mut().filter(|it| !it.is_complete) {
+            // A filter without a wildcard concerns only one partition.
+            let filter = TopicFilter::try_from(group.subscription.as_str());
+            let concerned = filter.iter().flat_map(|it| self.partitions.of_filter(it));
+            group.is_complete = concerned
+                .map(|it| &replies[usize::from(it.0)])
+                .all(Option::is_some);
+        }
+        page
     }
 
     /// The figures for metrics and alarms.
@@ -121,18 +130,29 @@ impl Shares {
                 continue;
             }
             due = Instant::now() + ROUND_EVERY;
-            let mut round = Round::new(self.overview());
-            let mut after = String::new();
-            loop {
-                let page = self.status("", &after).await;
-                let last = page.groups.last().filter(|_| page.has_more);
-                let next = last.map(|it| it.subscription.clone());
-                round.add(page);
-                let Some(next) = next else { break };
-                after = next;
-                tokio::time::sleep(PAGE_PAUSE).await;
-            }
-            self.overview.set(round.finish());
+            let round = Round::new(self.overview());
+            let watched = round.watched();
+            let overview = exempt_if_watched(&watched, self.complete(round, &watched)).await;
+            self.overview.set(overview);
+        }
+    }
+
+    async fn complete(&self, mut round: Round, watched: &[String]) -> ShareOverview {
+        let mut request = proto::ShareGroupsRequest {
+            limit: PAGE_GROUPS as u32,
+            watched: watched.to_vec(),
+            ..Default::default()
+        };
+        loop {
+            let page = self.page(request.clone()).await;
+            let last = page.groups.last().filter(|_| page.has_more);
+            let next = last.map(|it| it.subscription.clone());
+            round.add(page);
+            let Some(next) = next else {
+                return round.finish();
+            };
+            request.after = next;
+            tokio::time::sleep(PAGE_PAUSE).await;
         }
     }
 }
@@ -197,6 +217,18 @@ impl Round {
         }
     }
 
+    /// Whether another subscription can get metrics. Only then does the round visit all of them.
+    fn has_vacancy(&self) -> bool {
+        self.previous.backlogs.len() < LISTED_MAX
+    }
+
+    /// The subscriptions to measure besides those with failures; empty for all.
+    fn watched(&self) -> Vec<String> {
+        let listed = self.previous.backlogs.iter().chain(&self.previous.troubled);
+        let listed = listed.filter(|_| !self.has_vacancy());
+        listed.map(|it| it.subscription.clone()).collect()
+    }
+
     fn add(&mut self, page: SharePage) {
         self.is_complete &= page.is_complete;
         for mut group in page.groups {
@@ -211,7 +243,7 @@ impl Round {
             match known {
                 _ if group.members == 0 => {}
                 Some(_) => self.kept.push(group),
-                None if group.is_complete => self.candidates.push(group),
+                None if group.is_complete && self.has_vacancy() => self.candidates.push(group),
                 None => {}
             }
         }
@@ -326,5 +358,6 @@ mod tests {
             backlogs(&overview.backlogs[..2]),
             [("pool", 0), ("invented299", 300)]
         );
+        assert_eq!(Round::new(Arc::new(overview)).watched().len(), LISTED_MAX);
     }
 }

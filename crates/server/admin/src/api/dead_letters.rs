@@ -294,7 +294,7 @@ async fn warn_if_unknown(
     if !is_empty {
         return None;
     }
-    let page = cluster.shares.status(filter.as_str(), "").await;
+    let page = cluster.shares.status(filter.as_str(), "", 1).await;
     (page.groups.is_empty() && page.is_complete).then(|| {
 format!("there is no shared subscription {:?}: magpie ctl share list shows all. In a URL, write + as %2B and # as %23", filter.as_str())
 })

@@ -78,11 +78,10 @@ async fn list(
 ) -> Result<Json<ShareGroupList>, ApiError> {
     let filter = params.filter.unwrap_or_default();
     let after = params.after.unwrap_or_default();
-    let mut page = state.formed_cluster()?.shares.status(&filter, &after).await;
     let limit = limit(params.limit, LIMIT_MAX);
-    let has_more = page.has_more || page.groups.len() > limit;
-    page.groups.truncate(limit);
-    let last = page.groups.last().filter(|_| has_more);
+    let shares = &state.formed_cluster()?.shares;
+    let page = shares.status(&filter, &after, limit).await;
+    let last = page.groups.last().filter(|_| page.has_more);
     Ok(Json(ShareGroupList {
         next: last.map(|it| it.subscription.clone()),
         groups: page.groups.into_iter().map(describe).collect(),

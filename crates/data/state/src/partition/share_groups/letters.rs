@@ -326,10 +326,17 @@ impl ShareGroups {
         self.letters.by_id.get(self.letters.by_filter.get(filter)?)
     }
 
-    /// The shared subscriptions that have a group or dead letters. One with both is listed twice.
-    pub fn subscriptions(&self) -> impl Iterator<Item = &TopicFilter> {
-        let of_groups = self.derived.by_filter.keys();
-        of_groups.chain(self.letters.by_filter.keys())
+    /// The shared subscriptions after `after` that have a group, and those that have dead letters.
+    /// Both lists ascend.
+    pub fn subscriptions_after(&self, after: &str) -> [impl Iterator<Item = &TopicFilter>; 2] {
+        let range = (Bound::Excluded(after), Bound::Unbounded);
+        [&self.derived.by_filter, &self.letters.by_filter]
+            .map(|it| it.range::<str, _>(range).map(|(filter, _)| filter))
+    }
+
+    /// The number of share groups.
+    pub fn count(&self) -> usize {
+        self.groups.len()
     }
 
     /// The shared subscriptions that have dead letters or counts of failures.
