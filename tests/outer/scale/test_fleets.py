@@ -1,4 +1,4 @@
-"""The costs of a fleet, in counts: the topics in retention queries, and the routes with and without `route_covers`."""
+"""The costs of a fleet, in counts: the topics in retention queries, the routes with and without `route_covers`, and scans of retained topics."""
 
 import time
 
@@ -7,7 +7,7 @@ import pytest
 import packets
 from kit import programs
 from kit.cluster import CALM, Cluster, Node
-from kit.mqtt.blocking import Client
+from kit.mqtt.blocking import Client, pipeline
 from report import wait_until
 
 pytestmark = pytest.mark.default
@@ -173,3 +173,21 @@ def test_an_alarm_suggests_a_cover_that_ends_it(magpie):
 def test_a_cover_must_be_a_plain_filter_with_a_wildcard(magpie, cover):
     done = programs.run([magpie, "check-config", "--route-covers", cover], code=None)
     assert done.returncode != 0 and f'"{cover}" is not a cover: ' in done.stdout + done.stderr
+
+
+def test_subscribers_find_a_few_retained_messages_among_many_topics(magpie):
+    """Most pages are empty, because each ends after 8,192 topics."""
+    alarms = [f"last/{it}/alarm" for it in (0, 3, 99_999)]
+    with Cluster(magpie, 1, CALM, {"partitions": 1}) as cluster:
+        [node] = cluster.nodes
+        topics = [f"last/{it}/state" for it in range(29_997)] + alarms
+        batches = (topics[at:at + 100] for at in range(0, len(topics), 100))
+        encoded = (b"".join(packets.publish(topic, b"x", 1, number, retain=True) for number, topic in enumerate(it, 1)) for it in batches)
+        pipeline([Client(node.mqtt, "devices")], ((100, it) for it in encoded))
+        clients = [Client(node.mqtt, f"watcher{it}") for it in range(200)]
+        for client in clients:
+            client.send(packets.subscribe(["$caught-up", "last/+/alarm"]))
+        for client in clients:
+            assert client.require(packets.SUBACK, 60).payload == bytes(2)
+            assert [client.require(packets.PUBLISH, 60).topic for _ in range(4)] == [*alarms, "$caught-up"]
+            client.close()

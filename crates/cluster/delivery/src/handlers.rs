@@ -9,8 +9,7 @@ use tokio::sync::mpsc;
 use crate::direct::link::receiver::LinkReceiver;
 use crate::sessions::takeover::Takeover;
 use crate::{
-    Forwarder, Qos0Buffers, Retained, Sessions, Shares, Subscriptions, queued, retained, sessions,
-    share,
+    Forwarder, Qos0Buffers, Retained, Sessions, Shares, Subscriptions, queued, sessions, share,
 };
 
 /// The features that serve calls.
@@ -39,7 +38,6 @@ impl Served<'_> {
         handlers.add(groups, queued::repair::serve);
         handlers.add(groups, queued::session_size::serve);
         handlers.add(groups, queued::undelivered::serve::serve);
-        handlers.add(groups, retained::read::serve);
         handlers.add(groups, sessions::first_attempt::serve);
         handlers.add(groups, sessions::queued_events::serve);
         handlers.add(groups, sessions::unreleased::serve);
@@ -60,7 +58,9 @@ impl Served<'_> {
         handlers.add(shares, Shares::serve_groups);
         handlers.add_stream(shares, Shares::serve_assignments);
         handlers.add(&Arc::new(self.qos0.clone()), Qos0Buffers::serve_settle);
-        handlers.add(&Arc::new(self.retained.clone()), Retained::serve_settle);
+        let retained = &Arc::new(self.retained.clone());
+        handlers.add(retained, Retained::serve_page);
+        handlers.add(retained, Retained::serve_settle);
         handlers.add_with_peer(&Arc::new(self.direct.clone()), Forwarder::serve_flush);
         let receiver = LinkReceiver::new(&self.direct.partitions, self.link_queues);
         handlers.add_stream(&Arc::new(receiver), LinkReceiver::serve);

@@ -19,6 +19,7 @@ use magpie_control::{ControlPlane, Disk, Health, Members};
 use magpie_partitions::query::topic_filters;
 use magpie_partitions::{Error, HybridClock, Partitions};
 use magpie_state::{PartitionId, partitions_of_any};
+use magpie_task::Turns;
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -36,6 +37,7 @@ pub struct Retained {
     members: Members,
     arrivals: Arc<RetainedFlush>,
     settle_calls: Arc<SettleCalls>,
+    read_turns: Arc<Turns>,
     /// Indexed by partition.
     newest: Arc<OnceLock<Vec<WriteBehind>>>,
 }
@@ -48,6 +50,7 @@ impl Retained {
             members: plane.members.clone(),
             arrivals: Arc::new(RetainedFlush::new(partitions)),
             settle_calls: Arc::new(SettleCalls::new(partitions)),
+            read_turns: Arc::new(Turns::new(read::PAGES_PER_ROUND)),
             newest: Arc::default(),
         }
     }
@@ -90,11 +93,19 @@ impl Retained {
     ) -> BoxFuture<'a, Result<RetainedPage, Error>> {
         Box::pin(read::read_page(
             &self.partitions,
+            &self.read_turns,
             partition,
             filter,
             at_least,
             after,
         ))
+    }
+
+    pub(crate) async fn serve_page(
+        &self,
+        request: proto::RetainedRequest,
+    ) -> Result<proto::RetainedReply, Status> {
+        read::serve(&self.partitions.groups, &self.read_turns, request).await
     }
 
     /// For each filter, whether it is certain to match no retained message in `partition`, at a log

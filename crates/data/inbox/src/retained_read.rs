@@ -16,7 +16,8 @@ use crate::subscriptions::has_lanes;
 const MESSAGES_MAX: Size<usize> = Size::new(256, "retained page", 1);
 /// ... or bytes of topics and payloads ...
 const BYTES_MAX: usize = 256 << 10;
-/// ... or after this many pages, because many filters may match nothing.
+/// ... or after this many pages, because many filters may match nothing. It also ends with a page
+/// that has a next one, so that SUBACK does not wait for a scan of all topics.
 const PAGES_MAX: usize = 512;
 
 /// Collects the next retained messages for some subscriptions. Its driver calls [`poll_page`](Self::poll_page) and
@@ -163,7 +164,11 @@ impl RetainedRead {
         else {
             return;
         };
-        self.pages += 1;
+        self.pages = if next.is_some() {
+            PAGES_MAX
+        } else {
+            self.pages + 1
+        };
         let has_sent_any = scan.sent.as_ref().is_some_and(|it| !it.is_empty());
         for (item, is_direct) in items {
             let origin = Origin::Retained(partition, item.position);

@@ -426,7 +426,7 @@ impl StateMachine for PartitionState {
                 self.push_cursors
                     .withdraw(*step, queue, &mut self.outbox, changed);
             }
-            PartitionCommand::ExpireRetained { now_ms } => self.retained.expire(now_ms, changed),
+            PartitionCommand::ExpireRetained { now_ms } => self.retained.expire(now_ms),
             PartitionCommand::ConfirmMemberships { upto } => {
                 self.topic_memberships.confirm(upto, index, changed)
             }
@@ -470,7 +470,8 @@ impl StateMachine for PartitionState {
 
     fn wants_checkpoint(&self) -> bool {
         self.kept.wants_copies()
-            || self.changed.len() + self.share_groups.unstored() > CHANGED_MAX.get()
+            || self.changed.len() + self.share_groups.unstored() + self.retained.changed_count()
+                > CHANGED_MAX.get()
     }
 
     fn row_bytes_max(&self) -> u64 {
@@ -482,12 +483,14 @@ impl StateMachine for PartitionState {
         drop(self.take_edits());
         self.share_groups.mark_unstored(&mut self.changed);
         let keys = std::mem::take(&mut self.changed);
+        let retained = self.retained.take_changed();
         let rows = keys
             .into_iter()
             .map(|key| Row {
                 value: self.value(&key),
                 key,
             })
+            .chain(retained)
             .collect();
         self.erasure_record.written();
         rows
@@ -585,7 +588,7 @@ impl PartitionState {
     }
 }
 
-/// The keys of the rows changed since the last checkpoint. Every table adds to it.
+/// The keys of the rows changed since the last checkpoint. The retained messages keep their own.
 type Changed = HashSet<Vec<u8>, foldhash::fast::FixedState>;
 
 /// Marks a row that changes often, without allocating its key each time.

@@ -28,10 +28,10 @@ pub fn candidates<'a, V>(
         Some(after) if after >= prefix => Bound::Excluded(after),
         _ => Bound::Included(prefix),
     };
-    let below = (!rest.is_empty()).then(|| topics.range::<str, _>((from, Bound::Unbounded)));
-    let below = below
-        .into_iter()
-        .flatten()
-        .take_while(move |(topic, _)| topic.as_str().starts_with(prefix));
-    single.into_iter().chain(below)
+    // `0` follows `/`. With this bound, the iteration compares no topic.
+    let end = prefix.strip_suffix('/').map(|it| format!("{it}0"));
+    let is_passed = end.as_deref().is_some_and(|end| after >= Some(end));
+    let to = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+    let below = (!rest.is_empty() && !is_passed).then(|| topics.range::<str, _>((from, to)));
+    single.into_iter().chain(below.into_iter().flatten())
 }

@@ -17,14 +17,17 @@ use magpie_partitions::{Error, Later, Partitions};
 use magpie_rpc::CallError;
 use magpie_state::partition::{PartitionState, Retained};
 use magpie_state::{LogMessage, PartitionId, Position, Publish, Reach};
+use magpie_task::Turns;
 use tonic::Status;
 
 use crate::proto;
 
 /// Maximum number of messages in a page.
 const PAGE_MESSAGES: Size<usize> = Size::new(256, "retained page", 1);
-/// The topics that one hold of the partition's lock examines.
-const EXAMINED_MAX: Size<usize> = Size::new(4096, "retained page", 2);
+/// A page ends when it has examined this many topics, even if none of them has matched.
+const EXAMINED_MAX: Size<usize> = Size::new(8192, "retained page", 2);
+/// The further pages that a node reads between two rounds of the scheduler over the other tasks.
+pub(super) const PAGES_PER_ROUND: usize = 4;
 /// A page also ends with the message that reaches this size.
 const PAGE_BYTES: usize = 1 << 20;
 /// How long the leader gets to apply the index and respond.
@@ -50,13 +53,14 @@ pub struct RetainedPage {
     pub items: Vec<RetainedItem>,
     /// Whether some were left out because they have expired.
     pub has_expired: bool,
-    /// The `after` argument for the next page; `None` if this is the last.
+    /// The `after` argument for the next page; `None` if this is the last. An empty page can have one.
     pub next: Option<TopicName>,
 }
 
 /// Reads a page from the replica on this node, or from the leader if that replica lags or there is none.
 pub(crate) async fn read_page(
     partitions: &Partitions,
+    turns: &Turns,
     partition: PartitionId,
     filter: &TopicFilter,
     at_least: u64,
@@ -80,8 +84,8 @@ pub(crate) async fn read_page(
         calls.leader(partition, question, APPLIED_WITHIN)
     };
     let attempt = || async {
-        if let Some(page) = read(groups, partition, filter, at_least, after, LOCAL_WITHIN).await {
-            return Ok(page);
+        if let Some(group) = applied(groups, partition, at_least, LOCAL_WITHIN).await {
+            return Ok(read(&group, turns, filter, after).await);
         }
         let mut reply = ask(true).await?;
         let mut _turn = None;
@@ -136,15 +140,16 @@ fn test<'a>(group: &Partition, filters: impl Iterator<Item = &'a TopicFilter>) -
 /// Serves another node's request from the local replica.
 pub(crate) async fn serve(
     groups: &Groups,
+    turns: &Turns,
     request: proto::RetainedRequest,
 ) -> Result<proto::RetainedReply, Status> {
     let partition = partition_id(request.partition)?;
-    let lags = || Status::unavailable("the local replica is missing or lags");
+    let group = applied(groups, partition, request.at_least, APPLIED_WITHIN).await;
+    let group = group.ok_or_else(|| Status::unavailable("the local replica is missing or lags"))?;
     if !request.tested.is_empty() {
         let filters = topic_filters(request.tested)?;
-        let group = applied(groups, partition, request.at_least, APPLIED_WITHIN).await;
         return Ok(proto::RetainedReply {
-            has_none: test(&group.ok_or_else(lags)?, filters.iter()),
+            has_none: test(&group, filters.iter()),
             ..Default::default()
         });
     }
@@ -152,17 +157,8 @@ pub(crate) async fn serve(
         .map_err(|_| Status::invalid_argument("not a topic filter"))?;
     let after = request.after.map(TopicName::try_from).transpose();
     let after = after.map_err(|_| Status::invalid_argument("not a topic name"))?;
-    read(
-        groups,
-        partition,
-        &filter,
-        request.at_least,
-        after.as_ref(),
-        APPLIED_WITHIN,
-    )
-    .await
-    .map(|page| page.into_reply(request.defers_large))
-    .ok_or_else(lags)
+    let page = read(&group, turns, &filter, after.as_ref()).await;
+    Ok(page.into_reply(request.defers_large))
 }
 
 /// The local replica, once it has applied `at_least`; `None` if there is none, or it lags.
@@ -178,23 +174,25 @@ async fn applied(
     Some(group)
 }
 
-/// Reads from the local replica once it has [`applied`] the index.
+/// Reads from a local replica. Long reads take turns, so that many of them delay no other client.
 async fn read(
-    groups: &Groups,
-    partition: PartitionId,
+    group: &Partition,
+    turns: &Turns,
     filter: &TopicFilter,
-    at_least: u64,
     after: Option<&TopicName>,
-    within: Duration,
-) -> Option<Page> {
-    let group = applied(groups, partition, at_least, within).await?;
+) -> Page {
+    if after.is_some() {
+        turns.wait(1).await;
+    }
     let mut found = Vec::new();
-    magpie_task::scan(after.cloned(), |after| {
-        let last = group.with_state(|state| scan(state, filter, after.as_ref(), &mut found));
-        last.map(Some)
-    })
-    .await;
-    Some(Page::cut(found))
+    let examined = group.with_state(|state| scan(state, filter, after, &mut found));
+    let mut page = Page::cut(found);
+    page.next = page.next.or(examined);
+    magpie_failpoint::case!(
+        "an empty page of retained messages has a next one",
+        page.messages.is_empty() && page.next.is_some()
+    );
+    page
 }
 
 /// Adds the next matching messages to a page. Returns the topic after which to continue, or `None`

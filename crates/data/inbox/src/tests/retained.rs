@@ -157,3 +157,17 @@ fn a_partition_is_tested_at_the_highest_index_that_a_scan_needs() {
     assert_eq!(indexes, [world.passed, world.passed, 99, world.passed]);
     assert!(world.passed > 0);
 }
+
+#[test]
+fn a_read_ends_with_an_empty_page_that_has_a_next_one() {
+    let world = retained(&["t/a"], 1).subscribed("+/b");
+    let mut read = RetainedRead::default();
+    read.add(world.subscriptions.last().unwrap());
+    let partition = read.poll_page().unwrap().partition;
+    let examined = TopicName::try_from("t/a").unwrap();
+    read.handle_page(&client(), [], Some(examined.clone()), now());
+    assert!(read.poll_page().is_none(), "SUBACK would wait for the scan");
+    let mut rest = RetainedRead::of(read.scans);
+    let query = rest.poll_page().unwrap();
+    assert_eq!((query.partition, query.after), (partition, Some(&examined)));
+}

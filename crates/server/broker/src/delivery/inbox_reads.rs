@@ -22,8 +22,10 @@ use crate::mailbox::MailboxEvent;
 use crate::memory::Memory;
 use crate::registry::Registry;
 
-/// The most pages of retained messages to search for an unacknowledged copy.
-const PAGES_SEARCHED: usize = 4;
+/// The most retained messages of one filter and partition to search for an unacknowledged copy.
+const SEARCHED_MAX: usize = 1024;
+/// The search also ends after this many bytes.
+const SEARCHED_BYTES_MAX: usize = 4 << 20;
 
 /// Performs a read that the inbox requested, and posts the result.
 pub(crate) async fn answer(
@@ -161,15 +163,19 @@ pub(crate) async fn resends(cluster: &Cluster, stored: &StoredSession) -> Result
         for filter in Resends::retained_filters(stored) {
             let (mut after, mut has_more) =
                 (None, cluster.partitions_of(filter).contains(&partition));
-            for _ in 0..PAGES_SEARCHED {
-                if !has_more || positions.is_empty() {
-                    break;
-                }
+            let (mut searched, mut bytes) = (0, 0);
+            while has_more
+                && !positions.is_empty()
+                && searched < SEARCHED_MAX
+                && bytes < SEARCHED_BYTES_MAX
+            {
                 let page = cluster
                     .retained
                     .page(partition, filter, 0, after.as_ref())
                     .await?;
+                searched += page.items.len();
                 for retained in page.items {
+                    bytes += retained.item.message.bytes();
                     if let Ok(at) = positions.binary_search(&retained.item.position) {
                         positions.remove(at);
                         resends.insert(partition, retained.item);

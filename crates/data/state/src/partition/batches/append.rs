@@ -247,7 +247,7 @@ impl PartitionState {
                 self.apply_erasure(position, PendingErasure::new(erasure, at_ms, None), outcome);
             }
             Record::EraseRetained { topic, owner } => {
-                if !self.retained.erase(topic.as_str(), &owner, changed) {
+                if !self.retained.erase(topic.as_str(), &owner) {
                     outcome.refused.push(ordinal);
                 }
             }

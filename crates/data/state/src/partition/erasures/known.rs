@@ -159,7 +159,7 @@ impl KnownErasures {
         for recorded in self.all.values().filter(|it| it.at > end) {
             copy_topics.forward_recorded(&recorded.erasure, now_ms, outbox, changed);
         }
-        retained.erase_if(|message, at| filter.reason(message, at).is_some(), changed);
+        retained.erase_if(|message, at| filter.reason(message, at).is_some());
         scheduled.erase_if(
             |message, at| filter.names(message.topic, message.sender, at),
             changed,

@@ -353,7 +353,7 @@ impl MessageHandler<'_> {
             && publish.reach == Reach::ArchiveOnly
             && self.version >= Version::COPY_ERASURES
         {
-            self.retained.note_stored(at, publish, self.changed);
+            self.retained.note_stored(at, publish);
         }
         if let Some(erasure) = erasure {
             self.add_erasure(at, erasure);
@@ -374,14 +374,9 @@ impl MessageHandler<'_> {
             return Ok(());
         }
         let topic = &publish.message.topic;
-        let outcome = self.retained.publish(
-            at,
-            publish,
-            self.limits,
-            self.headroom,
-            self.version,
-            self.changed,
-        );
+        let outcome = self
+            .retained
+            .publish(at, publish, self.limits, self.headroom, self.version);
         // Only a publisher that waits for an acknowledgement can learn of a refusal.
         let is_refusable = publish.qos > QoS::AtMostOnce && is_awaited;
         match outcome {
@@ -394,7 +389,7 @@ impl MessageHandler<'_> {
             RetainOutcome::Full | RetainOutcome::MemoryFull
                 if self.version >= Version::RETAINED_AT_LIMITS =>
             {
-                self.retained.clear(topic.as_str(), self.changed);
+                self.retained.clear(topic.as_str());
             }
             RetainOutcome::Done | RetainOutcome::Full | RetainOutcome::MemoryFull => {}
         }
@@ -407,7 +402,7 @@ impl MessageHandler<'_> {
 
     /// Applies an erasure for which there is [capacity](PendingErasures::has_capacity_for).
     pub(crate) fn add_erasure(&mut self, at: Position, new: PendingErasure) {
-        self.retained.erase_all(&new.erasure, self.changed);
+        self.retained.erase_all(&new.erasure);
         self.scheduled.erase(&new.erasure, self.changed);
         self.copy_topics
             .forward(&new.erasure, new.at_ms, self.outbox, self.changed);

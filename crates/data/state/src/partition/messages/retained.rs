@@ -1,22 +1,22 @@
 //! The retained message of each topic.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::num::NonZeroU64;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{TopicFilter, TopicName};
-use magpie_router::candidates;
+use magpie_router::{LevelHashes, LevelPattern, candidates};
 
 use super::retained_order::{Clearings, LastWrite, may_be_outdated_by};
 use crate::partition::limits::holdings::Holdings;
 use crate::partition::limits::memory::{Headroom, MessageCost, Weight};
-use crate::partition::{Changed, PartitionLimits, table};
+use crate::partition::{PartitionLimits, table};
 use crate::record::optional_bytes;
 use crate::wire::read_u64;
 use crate::{
-    Archived, DecodeError, Erasure, Extensions, Position, Publish, PublishHead, Reach, Record,
+    Archived, DecodeError, Erasure, Extensions, Position, Publish, PublishHead, Reach, Record, Row,
     Version, encode_publish,
 };
 
@@ -55,6 +55,9 @@ pub struct RetainedMessages {
     topic_bytes: u64,
     /// The number of messages that were not retained because of a limit. It is local to this replica.
     not_kept: u64,
+    /// The rows that have changed since the last checkpoint, by key; `None` is a removed one.
+    /// Looking them up for the checkpoint would hold the state's lock for too long.
+    changed: HashMap<Vec<u8>, Option<Arc<[u8]>>, foldhash::fast::FixedState>,
 }
 
 /// The result of a publish with the RETAIN flag.
@@ -74,6 +77,7 @@ struct Entry {
     expires_ms: Option<NonZeroU64>,
     /// The checksum of its row's key. A digest selects its rows by that, without reading the topics.
     checksum: u32,
+    levels: LevelHashes,
     /// The value of its row: the position, and a copy of the record, so that it does not keep the
     /// log entry's buffer alive. Readers and checkpoints share it.
     row: Arc<[u8]>,
@@ -88,13 +92,12 @@ impl RetainedMessages {
         limits: &PartitionLimits,
         headroom: Headroom,
         version: Version,
-        changed: &mut Changed,
     ) -> RetainOutcome {
         let topic = publish.message.topic.as_str();
         // [MQTT-3.3.1-6], [MQTT-3.3.1-7], [MQTT-3.3.1-10 v3.1.1], [MQTT-3.3.1-11 v3.1.1]: an empty payload removes the
         // retained message.
         if publish.message.payload.is_empty() {
-            self.clear(topic, changed);
+            self.clear(topic);
             return RetainOutcome::Done;
         }
         let entry = Entry::new(position, publish);
@@ -104,8 +107,7 @@ impl RetainedMessages {
             return outcome;
         }
         // [MQTT-3.3.1-5], [MQTT-3.3.1-5 v3.1.1], [MQTT-3.3.1-7 v3.1.1]
-        self.insert(&publish.message.topic, entry);
-        changed.insert(key(topic));
+        self.store(&publish.message.topic, entry);
         RetainOutcome::Done
     }
 
@@ -198,23 +200,15 @@ impl RetainedMessages {
         last.is_some_and(|last| last.outdates(late, publish))
     }
 
-    /// Removes the message of a topic, if it has one.
-    pub(crate) fn clear(&mut self, topic: &str, changed: &mut Changed) {
-        if self.remove(topic) {
-            changed.insert(key(topic));
-        }
-    }
-
     /// Gives a retained QoS 0 message the id of its stored copy, which follows it in the log.
-    pub(super) fn note_stored(&mut self, at: Position, copy: &Publish, changed: &mut Changed) {
+    pub(super) fn note_stored(&mut self, at: Position, copy: &Publish) {
         let topic = &copy.message.topic;
         let known = self.by_topic.get(topic.as_str()).and_then(Entry::read);
         let Some(mut known) = known.filter(|it| is_stored_as(&it.publish, copy)) else {
             return;
         };
         known.publish.extensions.stored_at = Some(at);
-        self.insert(topic, Entry::new(known.position, &known.publish));
-        changed.insert(key(topic.as_str()));
+        self.store(topic, Entry::new(known.position, &known.publish));
     }
 
     /// Whether a publish removes a message that is retained now.
@@ -232,17 +226,16 @@ impl RetainedMessages {
     }
 
     /// Removes the message of a topic if `owner` published it. Returns whether it did.
-    pub(crate) fn erase(&mut self, topic: &str, owner: &str, changed: &mut Changed) -> bool {
+    pub(crate) fn erase(&mut self, topic: &str, owner: &str) -> bool {
         let is_owned = self.by_topic.get(topic).is_some_and(|it| it.is_of(owner));
         if is_owned {
-            self.remove(topic);
-            changed.insert(key(topic));
+            self.clear(topic);
         }
         is_owned
     }
 
     /// Removes the messages that an erasure names.
-    pub(super) fn erase_all(&mut self, erasure: &Erasure, changed: &mut Changed) {
+    pub(super) fn erase_all(&mut self, erasure: &Erasure) {
         let topics = match erasure {
             Erasure::Message(topic, position) => {
                 let known = self.by_topic.get(topic.as_str());
@@ -260,48 +253,59 @@ impl RetainedMessages {
                 let own = own.take(self.holdings.count(user.as_bytes()).own as usize);
                 own.map(|(topic, _)| topic.clone()).collect()
             }
-            Erasure::Expired { until_ms } => return self.expire(*until_ms, changed),
+            Erasure::Expired { until_ms } => return self.expire(*until_ms),
             Erasure::Leftovers { .. } | Erasure::FormerMembers | Erasure::Copies(..) => Vec::new(),
         };
         for topic in topics {
-            if self.remove(topic.as_str()) {
-                changed.insert(key(topic.as_str()));
-            }
+            self.clear(topic.as_str());
         }
     }
 
     /// Removes the messages that pass a test.
-    pub(crate) fn erase_if(
-        &mut self,
-        is_erased: impl Fn(&Archived<'_>, Position) -> bool,
-        changed: &mut Changed,
-    ) {
+    pub(crate) fn erase_if(&mut self, is_erased: impl Fn(&Archived<'_>, Position) -> bool) {
         let erased = self.by_topic.iter().filter(|(_, it)| {
             let mut positions = [it.position()].into_iter().chain(it.stored_at());
             Archived::of_record(it.record())
                 .is_some_and(|parts| positions.any(|at| is_erased(&parts, at)))
         });
         for topic in Vec::from_iter(erased.map(|(topic, _)| topic.clone())) {
-            self.remove(topic.as_str());
-            changed.insert(key(topic.as_str()));
+            self.clear(topic.as_str());
         }
     }
 
     /// Removes the messages that have expired by `now_ms`, the oldest first [MQTT-3.3.2-5].
-    pub(crate) fn expire(&mut self, now_ms: u64, changed: &mut Changed) {
+    pub(crate) fn expire(&mut self, now_ms: u64) {
         for _ in 0..EXPIRED_AT_ONCE_MAX {
             let expired = self.by_expiry.first().filter(|(at, _)| *at <= now_ms);
             let Some((_, topic)) = expired.cloned() else {
                 return;
             };
-            self.remove(topic.as_str());
-            changed.insert(key(topic.as_str()));
+            self.clear(topic.as_str());
         }
     }
 
     /// The earliest expiry time of a retained message, in milliseconds since the Unix epoch. It may be in the past.
     pub fn next_expiry_ms(&self) -> Option<u64> {
         self.by_expiry.first().map(|(at, _)| *at)
+    }
+
+    /// The number of rows that have changed since the last checkpoint.
+    pub(crate) fn changed_count(&self) -> usize {
+        self.changed.len()
+    }
+
+    pub(crate) fn take_changed(&mut self) -> impl Iterator<Item = Row> + use<> {
+        let changed = std::mem::take(&mut self.changed);
+        changed.into_iter().map(|(key, row)| Row {
+            key,
+            value: row.map(|it| Bytes::from_owner(it).into()),
+        })
+    }
+
+    fn store(&mut self, topic: &TopicName, entry: Entry) {
+        let row = Arc::clone(&entry.row);
+        self.changed.insert(key(topic.as_str()), Some(row));
+        self.insert(topic, entry);
     }
 
     fn insert(&mut self, topic: &TopicName, mut entry: Entry) {
@@ -314,29 +318,31 @@ impl RetainedMessages {
                 self.holdings.remove(known.user(), known.record().len());
             }
             entry.checksum = known.checksum;
+            entry.levels = known.levels;
             if let Some(at) = std::mem::replace(known, entry).expires_ms {
                 self.by_expiry.remove(&(at.get(), topic.clone()));
             }
         } else {
             self.holdings.add(entry.user(), entry.record().len());
             entry.checksum = crc32fast::hash(&key(topic.as_str()));
+            entry.levels = LevelHashes::of(topic.as_str());
             self.by_topic.insert(topic.compact(), entry);
         }
         self.by_expiry
             .extend(expires_ms.map(|at| (at.get(), topic.compact())));
     }
 
-    /// Returns whether the topic had a message.
-    fn remove(&mut self, topic: &str) -> bool {
+    /// Removes the message of a topic, if it has one.
+    pub(crate) fn clear(&mut self, topic: &str) {
         let Some((topic, gone)) = self.by_topic.remove_entry(topic) else {
-            return false;
+            return;
         };
+        self.changed.insert(key(topic.as_str()), None);
         self.holdings.remove(gone.user(), gone.record().len());
         self.topic_bytes -= gone.topic_bytes(topic.as_str());
         if let Some(at) = gone.expires_ms.map(NonZeroU64::get) {
             self.by_expiry.remove(&(at, topic));
         }
-        true
     }
 
     /// The total size of the records of all retained messages, in bytes.
@@ -391,9 +397,12 @@ impl RetainedMessages {
         filter: &'a TopicFilter,
         after: Option<&'a TopicName>,
     ) -> impl Iterator<Item = (&'a TopicName, Option<Retained>)> {
-        // [MQTT-4.7.2-1]: `matches` excludes topics that begin with `$` if the filter begins with a wildcard.
-        candidates(&self.by_topic, filter, after)
-            .map(|(topic, entry)| (topic, filter.matches(topic).then(|| entry.read()).flatten()))
+        let pattern = LevelPattern::of(filter);
+        candidates(&self.by_topic, filter, after).map(move |(topic, entry)| {
+            // [MQTT-4.7.2-1]: `matches` excludes topics that begin with `$` if the filter begins with a wildcard.
+            let is_match = pattern.admits(entry.levels) && filter.matches(topic);
+            (topic, is_match.then(|| entry.read()).flatten())
+        })
     }
 
     /// Returns true only if `filter` matches no retained message. It gives up after a few topics,
@@ -459,6 +468,7 @@ impl RetainedMessages {
         let mut entry = Entry {
             expires_ms: None,
             checksum: 0,
+            levels: LevelHashes::default(),
             row: value[..].into(),
         };
         let retained = entry
@@ -493,6 +503,7 @@ impl Entry {
         Self {
             expires_ms: expiry_of(publish),
             checksum: 0,
+            levels: LevelHashes::default(),
             row: row[..].into(),
         }
     }
@@ -571,7 +582,5 @@ fn is_stored_as(retained: &Publish, copy: &Publish) -> bool {
 }
 
 fn key(topic: &str) -> Vec<u8> {
-    let mut key = vec![table::RETAINED];
-    key.put_slice(topic.as_bytes());
-    key
+    [&[table::RETAINED], topic.as_bytes()].concat()
 }
