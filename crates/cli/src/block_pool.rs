@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, PoisonError};
 
 /// The pool has the blocks above the first size, and up to the second.
-const SMALL_BYTES_MAX: usize = 1 << 10;
+const SMALL_BYTES_MAX: usize = 512;
 const BLOCK_BYTES_MAX: usize = 4 << 20;
 /// Each doubling of the size has this many classes, so a block wastes less than an eighth.
 const STEPS: usize = 8;
