@@ -411,8 +411,9 @@ export class ChatHandle implements Chat {
       if (options.isObsolete()) return;
       copy?.takeMarker(read);
       // Without `receipts`, the broker does not store `delivered`.
-      if (copy && (marks.read ?? (marks.delivered && delivered)))
+      if (copy && (marks.read ?? (marks.delivered && delivered))) {
         copy.data.marked = { ...copy.data.marked, ...marks };
+      }
       // A row that has arrived meanwhile may have a later change by another device. If it is older
       // than this change, the next list corrects it.
       if (copy?.rows === rows) copy?.takeSettings(sent);

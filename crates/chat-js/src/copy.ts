@@ -359,8 +359,9 @@ export class Copy {
     }
     if (!isNew) return;
     data.range ??= { entries: [entry], cursor: entry.id, older: entry.id };
-    if (data.mentioned && data.mentioned.cursor >= data.latest)
+    if (data.mentioned && data.mentioned.cursor >= data.latest) {
       this.#takeMentions([entry], entry.id);
+    }
     data.latest = entry.id;
     this.#replaceNewest(merge(data.newest, [entry]));
     // An edit may change the mentions of an unread message.
@@ -370,8 +371,9 @@ export class Copy {
       const overflows = data.unread === COUNT_MAX && !data.more;
       const { entries, older, cursor } = data.range;
       // While the range has all unread messages, their mentions need no request.
-      if (overflows && (older ?? '') <= data.read && cursor >= entry.id)
+      if (overflows && (older ?? '') <= data.read && cursor >= entry.id) {
         this.#takeMentions(entries, entry.id);
+      }
       data.more ||= overflows;
       // The oldest of the counted messages drops out, and may have been a mention.
       data.isUncertain ||= data.more && !!data.mentions;
@@ -465,8 +467,9 @@ export class Copy {
     const ids = new Set(range.entries.map(({ id }) => id));
     for (const { id, properties } of known) {
       const original = properties[EDITS];
-      if (!original || ids.has(id) || !(ids.has(original) || original < (range.older ?? '')))
+      if (!original || ids.has(id) || !(ids.has(original) || original < (range.older ?? ''))) {
         continue;
+      }
       const { after = original, before } = range.lost ?? {};
       range.lost = { after: after < original ? after : original, before: later(id, before) };
       this.lostEdits++;
@@ -527,8 +530,9 @@ export class Copy {
         data.range = { ...range, entries, cursor: later(range.cursor, page.next ?? page.upto) };
       }
     }
-    if (data.range)
+    if (data.range) {
       data.range.lacksEdits ||= page.lacksEdits && added.some((entry) => EDITS in entry.properties);
+    }
     this.#noteLostEdits([...(range?.entries ?? []), ...added]);
     // Some of the messages that the row has counted may have expired since.
     const reachesMarker = !request.after && (page.next ?? '') <= data.read;

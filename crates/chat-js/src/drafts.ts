@@ -31,8 +31,9 @@ export class Drafts {
   /** `entries` are the chat's messages, which may have come from a page. */
   list(now: number, entries: readonly Entry[]): Draft[] {
     for (const [sender, { draft, until }] of this.#bySender) {
-      if (until <= now || isEnded(draft, [...this.#finals, ...entries]))
+      if (until <= now || isEnded(draft, [...this.#finals, ...entries])) {
         this.#bySender.delete(sender);
+      }
     }
     return [...this.#bySender.values()].map(({ draft }) => draft);
   }
@@ -55,7 +56,8 @@ export class Drafts {
 
   takeMessage({ sender, properties }: Final): void {
     if (ERASED in properties) this.clear();
-    if (DRAFT in properties)
+    if (DRAFT in properties) {
       this.#finals = [...this.#finals, { sender, properties }].slice(-KEPT_MAX);
+    }
   }
 }

@@ -93,8 +93,9 @@ export class Roster {
     if (!known && !this.more) return;
     const member = known ?? {};
     if ('read' in notice && notice.read) member.read = later(notice.read, member.read);
-    if (notice.event === 'member_delivered')
+    if (notice.event === 'member_delivered') {
       member.delivered = later(notice.delivered, member.delivered);
+    }
     if ('online' in notice) member.online = notice.online ?? undefined;
     if (notice.event === 'typing') member.typingUntil = now + TYPING_SHOWN_MS;
     if (notice.event === 'member_left') this.#members.delete(notice.user);
@@ -108,7 +109,10 @@ export class Roster {
 
   /** Takes the end of the watch. The receipts stay valid, but presence and typing do not. */
   takeEnd(): void {
-    for (const member of this.#members.values()) member.online = member.typingUntil = undefined;
+    for (const member of this.#members.values()) {
+      member.online = undefined;
+      member.typingUntil = undefined;
+    }
   }
 }
 

@@ -12,12 +12,17 @@ import time
 from pathlib import Path
 
 import paho.mqtt.client as mqtt
+from paho.mqtt.enums import CallbackAPIVersion
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
 SUBSCRIPTION = "$share/compress/jobs/+"
 # The worker sends no ping during a job, so this must exceed the longest one.
 KEEP_ALIVE_S = 60
+
+
+def subscribe(client: mqtt.Client, *_: object) -> None:
+    client.subscribe(SUBSCRIPTION, qos=1)
 
 
 def work(_client: mqtt.Client, _userdata: None, message: mqtt.MQTTMessage) -> None:
@@ -32,13 +37,13 @@ def main(client_id: str, address: str = "127.0.0.1:1883") -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stopping.set())
 
-    properties = Properties(PacketTypes.CONNECT)
+    properties = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]
     # The session keeps the group, and so its backlog, while no worker runs.
     properties.SessionExpiryInterval = 7 * 24 * 3600
     # The worker receives one job at a time, so a crash or a stop concerns no other.
     properties.ReceiveMaximum = 1
-    client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, client_id, protocol=mqtt.MQTTv5)
-    client.on_connect = lambda *_: client.subscribe(SUBSCRIPTION, qos=1)
+    client = mqtt.Client(CallbackAPIVersion.VERSION2, client_id, protocol=mqtt.MQTTv5)
+    client.on_connect = subscribe
     client.on_message = work
     host, _, port = address.rpartition(":")
     client.connect_async(host, int(port), KEEP_ALIVE_S, clean_start=False, properties=properties)

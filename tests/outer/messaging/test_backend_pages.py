@@ -55,7 +55,7 @@ def test_the_fixture_does_not_take_the_node_of_another_test(magpie: Path, tmp_pa
 
 def test_the_bot_answers_once_while_a_node_and_then_a_replica_is_killed(tmp_path: Path, variables: dict[str, str]) -> None:
     base = free_ports(10)
-    ports = dict(zip("1883 1884 1885 9883 9884 9885 5000".split(), range(base, base + 7), strict=True))
+    ports = dict(zip(["1883", "1884", "1885", "9883", "9884", "9885", "5000"], range(base, base + 7), strict=True))
     variables["MAGPIE_HTTP_LISTEN"] = f"127.0.0.1:{base + 3}"
     texts = manual.blocks(TUTORIAL, "python")
     assert sum(it.count("\n") for it in texts) < 200

@@ -117,7 +117,9 @@ class Sites:
         node, topic, due = self.near[number % 2], f"chat/{number}", time.monotonic()
         wanted = packets.user_property("magpie-want", "id")
         with contextlib.closing(Client(node.mqtt, f"writer{number}", host=node.host, properties=wanted)) as client, contextlib.suppress(packets.Closed, OSError):
-            for count in itertools.takewhile(lambda _: due < until, itertools.count()):
+            for count in itertools.count():
+                if due >= until:
+                    return
                 began = time.monotonic()
                 answer = client.publish(topic, str(count).encode())
                 now = time.monotonic()

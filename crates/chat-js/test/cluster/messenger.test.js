@@ -225,7 +225,10 @@ test('after a revocation, one device gets a new token, and the lost one closes',
 
 test('a remaining device is never reported as refused, also with a cache of tokens', async () => {
   let cached;
-  const getToken = (_, { refused }) => (cached = (!refused && cached) || cluster.token('cached'));
+  const getToken = (_, { refused }) => {
+    if (refused || !cached) cached = cluster.token('cached');
+    return cached;
+  };
   const [kept] = await member('cached', undefined, { getToken });
   const codes = new Set();
   kept.client.status.subscribe(({ error }) => codes.add(error?.code));

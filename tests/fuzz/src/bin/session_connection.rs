@@ -327,6 +327,7 @@ impl Talk {
                 | Output::OverLimit { ticket: None, .. }
                 | Output::Deliver { .. }
                 | Output::Receipt { .. }
+                | Output::Refusal { .. }
                 | Output::SubscriptionChanged { .. }
                 | Output::Note(_) => continue,
             };
