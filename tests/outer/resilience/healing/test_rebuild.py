@@ -1,6 +1,7 @@
 """A cluster rebuilds the replicas of dead nodes by itself, if they fit."""
 
 import secrets
+import time
 from pathlib import Path
 
 import pytest
@@ -62,7 +63,7 @@ def test_a_node_is_rebuilt_and_returns_without_the_text_that_was_erased_meanwhil
 
 
 @pytest.mark.default
-def test_a_move_beside_a_dead_replica_does_not_stop_its_rebuild(magpie):
+def test_an_empty_node_takes_the_place_of_a_dead_replica_and_of_no_live_one(magpie):
     partitions = 4
     with Cluster(magpie, 4, STEADY, {"partitions": partitions, "cluster.rebuild_after": "1s"}) as cluster:
         asked, _, lost, returning = cluster.nodes
@@ -77,7 +78,9 @@ def test_a_move_beside_a_dead_replica_does_not_stop_its_rebuild(magpie):
         lost.kill()
         await_down(asked, lost)
         returning.start()
-        wait_until("a replica moves to the node", 90, lambda: any(returning.name in it for it in voters(asked).values()), every=0.5)
+        wait_until("the node is synced", 90, returning.is_synced, every=0.5)
+        time.sleep(5)
+        assert [sorted(it) for it in voters(asked).values()] == [sorted(node.name for node in cluster.others(returning))] * partitions
         asked.ctl("settings", "set", "cluster.rebuild_after", "1s")
         await_replicas(cluster.others(lost), partitions)
         assert [[it["payload"] for it in returning.api.messages(topic)["messages"]] for topic in topics] == [["kept"]] * partitions

@@ -10,7 +10,7 @@ from storage.rolling import released
 from storage.stored.sample import FLOOR, SampleCluster, marked_format, mosquitto, unpack
 
 # The first test may have to build a release.
-pytestmark = [pytest.mark.default, pytest.mark.debug, pytest.mark.timeout(4800)]
+pytestmark = [pytest.mark.debug, pytest.mark.timeout(4800)]
 
 
 def sample(magpie, name):
@@ -69,7 +69,8 @@ def test_older_nodes_are_named_and_keep_serving(magpie, name, data_format):
         new, *old = cluster.nodes
         restart([new], magpie)
         assert_waits(new, data_format, "An older release runs on", "node2", "node3", "the old binary on this node", f"all nodes run {released.NAME}")
-        assert [alarm["kind"] for alarm in new.api.alarms() if alarm["severity"] == "critical"] == ["node_not_ready"]
+        # The sample's age begins a short clock hold, which has an alarm of its own.
+        wait_until("one alarm is critical", 30, lambda: [it["kind"] for it in new.api.alarms() if it["severity"] == "critical"] == ["node_not_ready"])
         assert new.api.get("/upgrade")["waits_for"][0]["why"].endswith("runs an older release")
         for node in old:
             assert_serves(node)
