@@ -9,7 +9,7 @@ from kit.mqtt.blocking import Client
 from report import wait_until
 from storage.rolling import released
 
-pytestmark = [pytest.mark.default, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 
 def test_the_persistent_clients_of_an_older_node_are_checked(magpie, tmp_path):

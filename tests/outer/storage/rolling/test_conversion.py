@@ -9,7 +9,7 @@ from storage.rolling.memberships import USERS, Memberships
 from storage.stored.features import CHAT
 from storage.stored.sample import SampleCluster, unpack
 
-pytestmark = [pytest.mark.default, pytest.mark.long, pytest.mark.debug]
+pytestmark = [pytest.mark.long, pytest.mark.debug]
 
 
 @pytest.mark.timeout(4800)

@@ -9,7 +9,7 @@ from kit.cluster import STEADY, Cluster
 from storage.rolling import format_7, format_8, format_9, released, stages
 from storage.stored.sample import SETTINGS
 
-pytestmark = [pytest.mark.default, pytest.mark.debug, pytest.mark.story]
+pytestmark = [pytest.mark.debug, pytest.mark.story]
 
 
 @pytest.fixture(scope="module")
