@@ -36,7 +36,7 @@ RETAINED = 500_000
 SCANNERS = 200
 MEMBERSHIPS = 300_000
 TLS_CLIENTS = 15_000
-# All partitions write a checkpoint within this time.
+# The checkpoints that the load has caused end within this time.
 CHECKPOINT_S = 12
 
 
@@ -81,8 +81,8 @@ def windows(topics: list[str], payload_bytes: int, retain: bool = False) -> list
     return [(WINDOW, encode(topics[at:at + WINDOW])) for at in range(0, len(topics), WINDOW)]
 
 
-def publish(cluster: Cluster, load: Iterable[tuple[int, bytes]]) -> None:
-    pipeline([Client(cluster.nodes[number % 3].mqtt, f"load{number}") for number in range(30)], load)
+def publish(cluster: Cluster, load: Iterable[tuple[int, bytes]], clients: int = 30) -> None:
+    pipeline([Client(cluster.nodes[number % 3].mqtt, f"load{number}") for number in range(clients)], load)
 
 
 def paced(load: list[tuple[int, bytes]], seconds: int) -> Iterator[tuple[int, bytes]]:
@@ -105,7 +105,8 @@ def jobs(cluster: Cluster, tls_ports: list[int], generator: Path) -> dict[str, C
 
     def retain() -> None:
         began = time.monotonic()
-        publish(cluster, retained)
+        # The load has no pauses. With more in flight, the bystander would only measure that queue.
+        publish(cluster, retained, clients=3)
         print(f"  {RETAINED / (time.monotonic() - began):,.0f} retained topics a second")
         time.sleep(CHECKPOINT_S)
 

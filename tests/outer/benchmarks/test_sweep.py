@@ -15,7 +15,7 @@ import pytest
 
 from benchmarks.comparison import brokers
 from benchmarks.comparison.brokers import Broker
-from benchmarks.comparison.scenarios import ALL, BUT_NATS, Scenario
+from benchmarks.comparison.scenarios import ONE_NODE, Scenario
 
 pytestmark = pytest.mark.timeout(0)
 
@@ -57,7 +57,7 @@ class Cell:
         # NATS has neither MQTT 5 nor share groups, and its release 2.9 has no QoS 2.
         suits_nats = self.qos < 2 and self.shape != "share group" and not self.has_properties
         title = f"{self.nodes} × {self.transport}: {bench}"
-        return Scenario(title, self.nodes, bench, ALL if suits_nats else BUT_NATS, transport=self.transport, settle_s=0.5)
+        return Scenario(title, self.nodes, bench, (*ONE_NODE, "NATS") if suits_nats else ONE_NODE, transport=self.transport, settle_s=0.5)
 
     def smaller(self) -> Iterator[tuple[str, "Cell", int]]:
         """Yields what is reduced, the reduced cell, and how many times less work one of its deliveries is at most."""

@@ -1,5 +1,5 @@
-"""Measures MagpieMQ beside whichever of Mosquitto, FlashMQ and NATS is installed, and writes the figures into the manual and the README.
+"""Measures MagpieMQ beside whichever of Mosquitto, FlashMQ, NATS and RabbitMQ is installed, and writes the figures into the manual and the README.
 
-It needs matplotlib. Each round runs all brokers in turn, on new nodes, and each figure is the median of the rounds.
+Each round runs all brokers in turn, on new nodes, and each figure is the median of the rounds.
 `--set pgo=BINARY` shows the binary of deploy/pgo/build beside the other, and `--set seconds=N` is the time of one run.
 """

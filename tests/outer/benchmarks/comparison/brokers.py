@@ -1,9 +1,11 @@
-"""Starts the brokers that are measured: ours, Mosquitto, FlashMQ and NATS."""
+"""Starts the brokers that are measured: ours, Mosquitto, FlashMQ, NATS and RabbitMQ."""
 
 import contextlib
 import getpass
+import os
 import re
 import shutil
+import signal
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
@@ -70,6 +72,12 @@ def installed(magpie: Path, optimized: Path | None = None, baseline: Path | None
     return brokers
 
 
+def rabbitmq_if_installed() -> list[Broker]:
+    """It takes long to start and has only plain TCP here, so `installed` leaves it out."""
+    server, control = shutil.which("rabbitmq-server"), shutil.which("rabbitmqctl")
+    return [Broker("RabbitMQ", Path(server), version_of(control, "--version"), 3, partial(rabbitmq, server))] if server and control else []
+
+
 def version_of(program: Path | str, flag: str) -> str:
     found = re.search(r"\d+\.\d+\.\d+", programs.output([program, flag], code=None))
     return found[0] if found else ""
@@ -100,6 +108,47 @@ def peers(settings: Callable[[Path, list[Door]], list[str]], program: str, nodes
         for port in ports:
             wait_until(f"{program} accepts a client", 60, partial(accepts, port))
         yield Running(ports, pids)
+
+
+@contextlib.contextmanager
+def rabbitmq(program: str, nodes: int, _transport: str) -> Iterator[Running]:
+    """The nodes find each other through their own port mapper. Everything listens on loopback."""
+    with tempfile.TemporaryDirectory(prefix="benchmarks-") as directory, contextlib.ExitStack() as ends:
+        home = Path(directory)
+        shared = os.environ | {"HOME": directory, "ERL_EPMD_ADDRESS": "127.0.0.1", "ERL_EPMD_PORT": str(free_ports(1))}
+
+        def start(command: str, variables: dict[str, str]) -> None:
+            process = subprocess.Popen([command], stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, env=shared | variables, start_new_session=True)
+            ends.enter_context(process)
+            ends.callback(os.killpg, process.pid, signal.SIGKILL)
+
+        start("epmd", {})
+        (home / "plugins").write_text("[rabbitmq_mqtt].")
+        (home / ".erlang.cookie").write_text("benchmarks")
+        (home / ".erlang.cookie").chmod(0o400)
+        ports = [Door(free_ports(1)) for _ in range(nodes)]
+        for number, port in enumerate(ports):
+            (home / f"{number}.conf").write_text(rabbitmq_settings(port, nodes))
+            files = {"CONFIG_FILE": f"{number}.conf", "ENABLED_PLUGINS_FILE": "plugins", "MNESIA_BASE": "data", "LOG_BASE": "logs", "PID_FILE": f"{number}.pid"}
+            variables = {"NODENAME": f"node{number}@localhost", "DIST_PORT": str(free_ports(1))} | {name: str(home / file) for name, file in files.items()}
+            start(program, {f"RABBITMQ_{name}": value for name, value in variables.items()})
+        for port in ports:
+            wait_until("RabbitMQ accepts a client", 120, partial(accepts, port))
+        yield Running(ports, [int((home / f"{number}.pid").read_text()) for number in range(nodes)])
+
+
+def rabbitmq_settings(port: Door, nodes: int) -> str:
+    members = "\n".join(f"cluster_formation.classic_config.nodes.{number + 1} = node{number}@localhost" for number in range(nodes))
+    return f"""
+listeners.tcp = none
+distribution.listener.interface = 127.0.0.1
+log.file.level = error
+mqtt.listeners.tcp.1 = 127.0.0.1:{int(port)}
+mqtt.allow_anonymous = true
+mqtt.durable_queue_type = quorum
+cluster_formation.peer_discovery_backend = classic_config
+{members}
+"""
 
 
 def mosquitto_settings(home: Path, ports: list[Door]) -> list[str]:
@@ -156,7 +205,7 @@ def nats_settings(home: Path, ports: list[Door]) -> list[str]:
 server_name: node{number}
 listen: 127.0.0.1:{free_ports(1)}
 max_payload: 2MB
-jetstream {{ store_dir: "{home}/{number}" }}
+jetstream {{ store_dir: "{home}/{number}", sync_interval: always }}
 {listeners}
 {NATS_CLUSTER.format(port=routes[number], routes=urls) * (len(ports) > 1)}
 """

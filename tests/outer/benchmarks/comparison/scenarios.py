@@ -8,11 +8,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import packets
 from benchmarks.comparison.brokers import BASELINE, PGO, RELEASE, Broker, Running
 from benchmarks.rig import MESSENGER_SETTLE_S, messenger_cluster, messenger_command, started
 from kit import programs
-from kit.mqtt.blocking import Client
 
 Figures = dict[str, float]
 # Log files are preallocated and leaders have moved to their preferred nodes by then, and an idle cluster has written its first checkpoints.
@@ -21,8 +19,9 @@ SETTLE_S, IDLE_SETTLE_S = 2, 6
 WARM_UPS_MAX = 12
 OURS = (RELEASE,)
 BOTH_BUILDS = (RELEASE, PGO)
-BUT_NATS = (*BOTH_BUILDS, "Mosquitto", "FlashMQ")
-ALL = (*BUT_NATS, "NATS")
+ONE_NODE = (*BOTH_BUILDS, "Mosquitto", "FlashMQ")
+# With persistent sessions, these peers sync a message to a majority too.
+DURABLE = (*BOTH_BUILDS, "NATS", "RabbitMQ")
 
 
 def deliveries(report: Any) -> Figures:
@@ -36,10 +35,6 @@ def connections(report: Any) -> Figures:
 def subscriptions(report: Any) -> Figures:
     kib = (report["servers_resident_bytes_per_subscription"] or 0) / 1024
     return {"cpu": report["servers_cpu_us_per_subscription"], "rate": report["subscribed_per_s"], "kib": kib}
-
-
-def queues(report: Any) -> Figures:
-    return {"queued": report["published_per_s"], "delivered": report["drained_per_s"]}
 
 
 def operations(report: Any) -> Figures:
@@ -61,11 +56,9 @@ class Scenario:
     nodes: int
     # The arguments of `magpie bench`. Without any, the brokers are idle.
     bench: str = ""
-    # NATS 2.9 has neither QoS 2 nor shared subscriptions.
-    brokers: tuple[str, ...] = ALL
+    brokers: tuple[str, ...] = ONE_NODE
     read: Callable[[Any], Figures] = deliveries
     partitions: int = 8
-    offline_sessions: int = 0
     transport: str = "tcp"
     settle_s: float = SETTLE_S
     # Whether the load fills files of the log within seconds.
@@ -76,6 +69,13 @@ class Scenario:
         """The messages or connections per second, unless the load saturates the broker."""
         found = re.search(r"--rate (\d+)", self.bench)
         return int(found[1]) if found else None
+
+    @property
+    def guarantee(self) -> str:
+        """Which of the brokers sync a message to disk before they acknowledge it."""
+        if "-q 0" in self.bench:
+            return "None"
+        return "All" if self.nodes > 1 else RELEASE
 
     def takes(self, broker: Broker) -> bool:
         return broker.name == BASELINE or (broker.name in self.brokers and broker.nodes_max >= self.nodes)
@@ -104,9 +104,6 @@ class Scenario:
         return self.read(json.loads(ran.stdout))
 
     def measure_idle(self, running: Running, seconds: int) -> Figures:
-        for number in range(self.offline_sessions):
-            client = Client(running.ports[number % self.nodes], f"device-{number}", 5, clean=False, properties=packets.session_expiry(86400))
-            client.close(in_order=True)
         time.sleep(IDLE_SETTLE_S)
         before = running.cpu_s()
         time.sleep(seconds)
@@ -124,62 +121,49 @@ class Messenger(Scenario):
 
 MESSENGER = [
     Messenger("3 nodes, 8 partitions", 3, "--users 4000 --online 1000", BOTH_BUILDS, operations),
-    Messenger("With persistent sessions", 3, "--users 4000 --online 1000 --durable", OURS, operations),
-    Messenger("With 20,000 users, 3,000 online", 3, "--users 20000 --online 3000", OURS, operations),
-    Messenger("5 nodes, 32 partitions", 5, "--users 4000 --online 1000", OURS, operations, partitions=32),
     Messenger("8 nodes, 64 partitions", 8, "--users 4000 --online 1000", OURS, operations, partitions=64),
 ]
-QOS0 = Scenario("One node, QoS 0", 1, "pubsub -q 0")
-QOS1 = Scenario("One node, QoS 1", 1, "pubsub -q 1", warms_up=True)
-FANOUT = Scenario("One node, fan-out to 500", 1, "fanout -q 0")
-LARGE = Scenario("One node, QoS 0, 64 KiB", 1, "pubsub -q 0 --size 65536 --window 8")
-SHARED = Scenario("One node, shared subscription, QoS 1", 1, "fanin -q 1 --publishers 100 --subscribers 4 --shared", BUT_NATS)
-QOS0_ACROSS = Scenario("Three nodes, QoS 0", 3, "pubsub -q 0 --cross")
-QOS1_ACROSS = Scenario("Three nodes, QoS 1, persistent sessions", 3, "pubsub -q 1 --cross --durable")
-QOS2_ACROSS = Scenario("Three nodes, QoS 2, persistent sessions", 3, "pubsub -q 2 --cross --durable", OURS)
+
+MANY_ON_ONE = [Scenario(f"One node, 2,000 pairs, QoS {qos}", 1, f"pubsub -q {qos} --pairs 2000 --window 1") for qos in (0, 1)]
+SIZING = [
+    Scenario("Three nodes, 2,000 pairs, QoS 0", 3, "pubsub -q 0 --pairs 2000 --window 1 --cross", BOTH_BUILDS),
+    Scenario("Three nodes, 2,000 pairs, QoS 1", 3, "pubsub -q 1 --pairs 2000 --window 1 --cross --durable", BOTH_BUILDS),
+]
+MANY_DURABLE = Scenario("Three nodes, 300 pairs, QoS 1", 3, "pubsub -q 1 --pairs 300 --window 1 --cross --durable", DURABLE)
+MANY = [*MANY_ON_ONE, *SIZING, MANY_DURABLE]
+
+LIGHT_DURABLE = Scenario("Three nodes, QoS 1, 100 per second", 3, "latency -q 1 --cross --durable --rate 100", DURABLE)
+LIGHT_SHARED = Scenario("One node, share group, QoS 1, 500 per second", 1, "fanin -q 1 --publishers 50 --subscribers 4 --shared --rate 500")
+LIGHT = [
+    LIGHT_DURABLE,
+    Scenario("Three nodes, QoS 1, 1,000 per second", 3, "latency -q 1 --cross --durable --rate 1000", BOTH_BUILDS),
+    Scenario("One node, QoS 0, 1,000 per second", 1, "latency -q 0 --rate 1000"),
+    LIGHT_SHARED,
+]
+IDLE = [Scenario(f"{partitions} partitions", 3, "", OURS, partitions=partitions) for partitions in (8, 64)]
+
+BUSY = [Scenario(f"One node, 50 busy publishers, QoS {qos}", 1, f"pubsub -q {qos}", warms_up=qos > 0) for qos in (0, 1)]
+FANOUT = Scenario("One node, fan-out to 500, QoS 0", 1, "fanout -q 0")
 SATURATED = [
-    QOS0,
-    QOS1,
-    Scenario("One node, QoS 1, direct class", 1, "pubsub -q 1 --topic-prefix direct/x", OURS),
-    Scenario("One node, QoS 2, persistent sessions", 1, "pubsub -q 2 --durable", BUT_NATS),
+    *BUSY,
     FANOUT,
-    Scenario("One node, fan-in of 100", 1, "fanin -q 0 --publishers 100 --subscribers 1"),
-    Scenario("One node, shared subscription, QoS 0", 1, "fanin -q 0 --publishers 100 --subscribers 4 --shared", BUT_NATS),
-    SHARED,
-    Scenario("One node, QoS 1, 1 KiB", 1, "pubsub -q 1 --size 1024", warms_up=True),
-    LARGE,
+    Scenario("One node, share group, QoS 1", 1, "fanin -q 1 --publishers 100 --subscribers 4 --shared"),
+    Scenario("One node, QoS 0, 1 KiB", 1, "pubsub -q 0 --size 1024"),
     Scenario("One node, QoS 1, 64 KiB", 1, "pubsub -q 1 --size 65536 --window 8", warms_up=True),
-    QOS0_ACROSS,
-    QOS1_ACROSS,
-    Scenario("Three nodes, QoS 1, 64 KiB", 3, "pubsub -q 1 --cross --size 65536 --window 8", OURS, warms_up=True),
-    QOS2_ACROSS,
+    Scenario("Three nodes, QoS 1", 3, "pubsub -q 1 --cross --durable", BOTH_BUILDS),
+    Scenario("Three nodes, QoS 2", 3, "pubsub -q 2 --cross --durable", OURS),
 ]
-# By QoS and messages per second.
-PACED = {
-    (qos, rate): Scenario(f"Three nodes, QoS {qos}, {rate:,} per second", 3, f"latency -q {qos} --cross --rate {rate}")
-    for qos in (0, 1)
-    for rate in (100, 1000, 5000, 20000)
-}
-LONE = Scenario("One node, QoS 0, 1,000 per second", 1, "latency -q 0 --rate 1000", BUT_NATS)
-BACKENDS = [
-    Scenario(f"{name}, shared subscription, QoS 1, 500 per second", nodes, "fanin -q 1 --publishers 50 --subscribers 4 --shared --rate 500", BUT_NATS)
-    for name, nodes in (("One node", 1), ("Three nodes", 3))
-]
-EVERYDAY = [*PACED.values(), LONE, *BACKENDS]
-IDLE = [
-    Scenario(f"{partitions} partitions{', 500 offline sessions' * offline}", 3, "", OURS if offline or partitions > 8 else ALL, partitions=partitions, offline_sessions=500 * offline)
-    for partitions in (8, 64)
-    for offline in (False, True)
-]
-WILDCARDS = Scenario("Subscribe with a wildcard", 1, "subscribe --wildcards", BUT_NATS, subscriptions)
-TLS_CONNECT = Scenario("Connect with a full TLS handshake, RSA 2048", 1, "connect --clients 3000", BUT_NATS, connections, transport="tls")
+
 ARRIVALS = [
-    Scenario("Connect and disconnect", 1, "connect --clients 10000", BUT_NATS, connections),
-    TLS_CONNECT,
-    Scenario("Subscribe", 1, "subscribe", BUT_NATS, subscriptions),
-    WILDCARDS,
+    Scenario("Connect and disconnect", 1, "connect --clients 10000", read=connections),
+    Scenario("Connect with a full TLS handshake, RSA 2048", 1, "connect --clients 2000", read=connections, transport="tls"),
+    Scenario("Subscribe", 1, "subscribe", read=subscriptions),
 ]
-HELD = Scenario("An idle connection", 1, "connect --clients 5000 --rate 5000 --hold 1s", BUT_NATS, connections)
-HELD_TLS = Scenario("An idle TLS connection", 1, "connect --clients 3000 --rate 1000 --hold 1s", BUT_NATS, connections, transport="tls")
-OFFLINE = [Scenario(f"QoS {qos}", 3, f"offline -q {qos}", OURS, queues) for qos in (1, 2)]
-SCENARIOS = [*MESSENGER, *SATURATED, *EVERYDAY, *IDLE, *ARRIVALS, HELD, HELD_TLS, *OFFLINE]
+HELD = [
+    Scenario("An idle connection", 1, "connect --clients 5000 --rate 5000 --hold 1s", read=connections),
+    Scenario("An idle TLS connection", 1, "connect --clients 3000 --rate 1000 --hold 1s", read=connections, transport="tls"),
+]
+
+# The rows of the README.
+SUMMARY = [*MANY_ON_ONE, MANY_DURABLE, LIGHT_DURABLE, LIGHT_SHARED, *BUSY, FANOUT]
+SCENARIOS = [*MANY, *LIGHT, *IDLE, *SATURATED, *ARRIVALS, *HELD, *MESSENGER]

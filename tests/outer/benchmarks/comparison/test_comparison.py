@@ -3,7 +3,6 @@
 `--set only=TEXT` runs the scenarios whose title has that text, and writes no page.
 """
 
-import importlib.util
 import statistics
 from pathlib import Path
 
@@ -28,8 +27,7 @@ def test_comparison(magpie, baseline, parameter):
     only = parameter("only", "")
     assert not pgo or Path(pgo).is_file(), f"{pgo} does not exist: build it with `deploy/pgo/build`"
     assert min(count, seconds) >= 1, "rounds and seconds must be at least 1"
-    assert importlib.util.find_spec("matplotlib"), "the plot needs matplotlib"
-    installed = brokers.installed(magpie, Path(pgo).resolve() if pgo else None, baseline)
+    installed = brokers.installed(magpie, Path(pgo).resolve() if pgo else None, baseline) + brokers.rabbitmq_if_installed()
     results: pages.Results = {}
     for scenario in (it for it in SCENARIOS if only in it.title):
         taking_part = [it for it in installed if scenario.takes(it)]
