@@ -6,6 +6,7 @@
 //! Syncs of the data directory need nothing from here. On macOS, `File::sync_all` and
 //! `File::sync_data` use `F_FULLFSYNC`, also for a directory, and sled calls `File::sync_all`.
 
+mod bulk_file;
 mod clock;
 mod deleted;
 #[cfg(target_os = "linux")]
@@ -13,14 +14,17 @@ mod linux;
 #[cfg(target_os = "macos")]
 mod macos;
 pub mod open_files;
+mod prefetch;
 
 use std::time::Duration;
 
+pub use bulk_file::BulkFile;
 pub use deleted::is_deleted;
 #[cfg(target_os = "linux")]
 pub use linux::{disk, memory, net, process, time, usage};
 #[cfg(target_os = "macos")]
 pub use macos::{disk, memory, net, process, time, usage};
+pub use prefetch::prefetch;
 
 #[cfg(not(any(target_os = "linux", target_os = "macos")))]
 compile_error!("MagpieMQ needs Linux or macOS; on Windows, use WSL or Docker");

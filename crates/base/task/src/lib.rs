@@ -12,8 +12,9 @@ mod opaque_arc;
 mod spawn;
 mod throttle;
 mod ticks;
+mod turns;
 
-pub use background::spawn_background;
+pub use background::{spawn_background, spawn_bulk};
 pub use backoff::Backoff;
 pub use deadline::deadline;
 pub use live::Live;
@@ -22,3 +23,4 @@ pub use opaque_arc::OpaqueArc;
 pub use spawn::{spawn, spawn_blocking};
 pub use throttle::Throttle;
 pub use ticks::{tick, tick_after, ticks};
+pub use turns::Turns;

@@ -13,7 +13,8 @@ pub fn add_handlers(handlers: &mut Handlers, all_sinks: &Sinks) {
     handlers.add(groups, history::export::serve);
     handlers.add(groups, history::fill::serve);
     handlers.add(groups, history::give_up::serve);
-    handlers.add(groups, history::read::serve);
+    let replicas = history::read::Replicas::new(all_sinks.partitions.groups.clone());
+    handlers.add(&Arc::new(replicas), history::read::serve);
     handlers.add(groups, history::repair::serve);
     handlers.add(groups, placement::serve_status);
     handlers.add(groups, sinks::blocked::serve_skip);

@@ -409,12 +409,13 @@ pub async fn blocking<T: Send + 'static>(
     done.unwrap_or(Err(Error::Closed))
 }
 
-/// Runs file operations while no other rewrite or copy runs on this node.
+/// Runs file operations with a low priority, while no other rewrite or copy runs on this node.
 pub(crate) async fn in_turn<T: Send + 'static>(
     turns: &Arc<Semaphore>,
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     // The permit moves into the blocking task, so that a cancelled caller does not release it early.
     let permit = Arc::clone(turns).acquire_owned().await;
-    blocking(move || (work(), permit).0).await
+    let done = magpie_task::spawn_bulk(move || (work(), permit).0).await;
+    done.unwrap_or(Err(Error::Closed))
 }

@@ -368,7 +368,7 @@ impl<M: StateMachine> AppliedState<M> {
         let _turn = turn.filter(|_| rows.iter().map(row_bytes).sum::<usize>() >= LARGE_BYTES.get());
         self.wait_for_log().await?;
         let store = self.store.clone();
-        let meta = magpie_task::spawn_blocking(move || {
+        let meta = magpie_task::spawn_bulk(move || {
             if store.may_store_lineage() {
                 checkpoint.put_lineage(&lineage)?;
             }

@@ -129,7 +129,7 @@ async fn read(
         return;
     }
     loop {
-        let Ok(read) = magpie_task::spawn_blocking(move || (rows.next(), rows)).await else {
+        let Ok(read) = magpie_task::spawn_bulk(move || (rows.next(), rows)).await else {
             return;
         };
         let chunk;

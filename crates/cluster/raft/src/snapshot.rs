@@ -341,7 +341,7 @@ pub(super) async fn receive(
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Status> {
-    magpie_task::spawn_blocking(work)
+    magpie_task::spawn_bulk(work)
         .await
         .map_err(|error| Status::internal(error.to_string()))?
         .map_err(|error| Status::internal(error.to_string()))

@@ -59,7 +59,7 @@ async fn step<M: StateMachine>(shared: &AppliedState<M>) -> io::Result<bool> {
     let mut records = shared.records();
     let is_verifying = records.is_verification_due();
     if is_verifying {
-        let verifying = magpie_task::spawn_blocking(move || records.verify(VERIFY_BYTES));
+        let verifying = magpie_task::spawn_bulk(move || records.verify(VERIFY_BYTES));
         verifying.await.map_err(io::Error::other)?;
     }
     if !checkpoint.try_read().is_ok_and(|it| it.is_compaction_due()) {
@@ -167,7 +167,7 @@ impl<M: StateMachine> RaftGroup<M> {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    magpie_task::spawn_blocking(work)
+    magpie_task::spawn_bulk(work)
         .await
         .map_err(io::Error::other)?
 }

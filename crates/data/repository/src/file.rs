@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use magpie_failpoint::wall_clock;
+use magpie_platform::BulkFile;
 use magpie_platform::disk::sync_on_any_volume;
 use tempfile::TempPath;
 
@@ -18,7 +19,7 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
 /// An open file. Dropping it removes what was written.
 pub struct NewFile {
-    file: File,
+    file: BulkFile,
     partial: TempPath,
     path: PathBuf,
     may_replace: bool,
@@ -44,7 +45,7 @@ impl NewFile {
         // Some network file systems have no locks.
         let _ = file.try_lock();
         Ok(Self {
-            file,
+            file: BulkFile::new(file),
             partial,
             path,
             may_replace: true,
@@ -72,7 +73,7 @@ impl Write for NewFile {
 
 impl Upload for NewFile {
     fn commit(self: Box<Self>) -> io::Result<()> {
-        sync_on_any_volume(&self.file)?;
+        sync_on_any_volume(self.file.file())?;
         match self.may_replace {
             true => self.partial.persist(&self.path)?,
             false => match self.partial.persist_noclobber(&self.path) {

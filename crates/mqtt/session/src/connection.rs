@@ -632,6 +632,15 @@ impl Connection {
         }
     }
 
+    /// The state that an open connection keeps on the heap, for a driver that prefetches it.
+    #[inline]
+    pub fn established(&self) -> Option<&impl Sized> {
+        match &self.state {
+            State::Established(established) => Some(&**established),
+            _ => None,
+        }
+    }
+
     /// Returns the Session State of a closed connection, for a later connection to resume. `None` if the connection is still open or was never
     /// attached.
     pub fn into_session(self) -> Option<Box<Session>> {

@@ -76,6 +76,7 @@ use crate::sessions::persistent::PersistentSession;
 use crate::subscribe::Subscribing;
 use crate::task;
 use auth::AuthExchange;
+pub(crate) use close::CLOSES_PER_ROUND;
 use confirmations::Confirmations;
 use history::HistoryRequests;
 use idle::Idle;
@@ -255,6 +256,7 @@ impl Driver {
 
     /// Runs rounds until there is nothing to do. Each round feeds all input to the session and sends its output in one write.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<End> {
+        self.prefetch();
         for _ in 0..ROUNDS_MAX {
             let now = Instant::now();
             let pressure = self.node.memory.pressure();
@@ -299,6 +301,33 @@ impl Driver {
         self.report_memory(pressure);
         cx.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    /// Among thousands of connections, none is still in the CPU's caches when it is woken. A round
+    /// would wait for each of these parts in turn, which takes longer than its work (ADR 107).
+    #[inline]
+    fn prefetch(&self) {
+        use magpie_platform::prefetch;
+
+        prefetch(self);
+        prefetch(&*self.handle);
+        if let Some(established) = self.session.established() {
+            prefetch(established);
+        }
+        if let Some(permissions) = &self.permissions {
+            prefetch(&**permissions);
+        }
+        if let Some(publisher) = &self.publisher {
+            prefetch(&**publisher);
+        }
+        if let Some(persistent) = &self.persistent {
+            prefetch(&**persistent);
+        }
+        // These addresses are known only when the first loads have ended.
+        prefetch(&*self.handle.mailbox);
+        if let Some(timer) = self.publisher.as_ref().and_then(|it| it.timer.as_deref()) {
+            prefetch(timer);
+        }
     }
 
     /// Wakes the client's newer connections if all received packets are processed. Call it only when the task is idle. A closing connection wakes

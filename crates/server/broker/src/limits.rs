@@ -2,7 +2,6 @@
 //!
 //! This module only measures and counts. The listener and the connection task act on the result.
 
-pub(crate) mod closing_turns;
 pub(crate) mod connect_rate;
 pub(crate) mod dropped_publishes;
 pub(crate) mod over_limit;

@@ -19,7 +19,6 @@ use tokio::sync::Semaphore;
 
 use crate::auth::access::Access;
 use crate::delivery::share_groups::ShareGroups;
-use crate::limits::closing_turns::ClosingTurns;
 use crate::limits::startups::Startups;
 use crate::memory::Memory;
 use crate::publish::check::Checker;
@@ -37,7 +36,8 @@ pub(crate) struct Sessions {
     pub(crate) shares: Arc<ShareGroups>,
     pub(crate) conflicts: conflicts::Conflicts,
     pub(crate) startups: Arc<Startups>,
-    pub(crate) closing_turns: ClosingTurns,
+    /// Paces the closing of connections, because a load balancer can drop thousands at once.
+    pub(crate) closing_turns: magpie_task::Turns,
     /// Limits how many discarded queues are counted at once.
     pub(crate) discard_counts: Semaphore,
 }

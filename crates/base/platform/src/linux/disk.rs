@@ -47,6 +47,24 @@ pub const fn bytes_per_sync(preferred: u32) -> u32 {
     preferred
 }
 
+/// Passes a file's cached data to the disk, and waits for that. Unlike a sync, this commits no
+/// journal, and does not make a FUSE mount of an object store complete its upload.
+#[expect(unsafe_code, reason = "rustix does not wrap sync_file_range")]
+pub(crate) fn write_back(file: &File) -> io::Result<()> {
+    let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    // SAFETY: The call takes no pointers, and the descriptor is open.
+    if unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) } == 0 {
+        return Ok(());
+    }
+    let error = io::Error::last_os_error();
+    match Errno::from_io_error(&error) {
+        // Some sandboxes lack the call.
+        Some(Errno::NOSYS | Errno::OPNOTSUPP | Errno::PERM) => Ok(()),
+        // A later sync would not report this error again.
+        _ => Err(error),
+    }
+}
+
 /// Syncs a file or a directory that may be on a network share.
 pub fn sync_on_any_volume(file: &File) -> io::Result<()> {
     file.sync_all()

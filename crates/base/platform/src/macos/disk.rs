@@ -52,6 +52,11 @@ pub fn sync_on_any_volume(file: &File) -> io::Result<()> {
         })
 }
 
+/// Uses `fsync`, which leaves the drive's cache alone.
+pub(crate) fn write_back(file: &File) -> io::Result<()> {
+    Ok(fsync(file)?)
+}
+
 /// Does nothing, because macOS has no `posix_fadvise`. The verification of a history file may
 /// therefore read from the page cache, and miss damage on the disk.
 pub const fn evict(_file: &File) {}

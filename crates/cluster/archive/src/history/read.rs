@@ -3,6 +3,7 @@
 
 mod page;
 mod selection;
+mod threads;
 
 use std::time::Duration;
 
@@ -19,7 +20,8 @@ use tonic::Status;
 use self::page::Reader;
 use self::selection::decode;
 pub use self::selection::{HistoryOutline, HistoryPage, HistorySelection};
-use super::{History, blocking};
+use self::threads::SharedThreads;
+use super::History;
 use crate::proto;
 use crate::replica::serve::{archive_of, follow};
 
@@ -32,6 +34,8 @@ const REPLY_BYTES_MAX: usize = 2 << 20;
 /// The error of a read that needs history which `magpie ctl restore-history` has not copied yet.
 pub const HISTORY_AWAITED: &str =
     "this part of the history is still being restored from a backup; retry later";
+/// A selection with a higher limit counts as several when reads share a thread.
+const SMALL_LIMIT_MAX: u32 = 128;
 /// The timeout of one replica's answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// The longest wait for a slot to read from this node's disk.
@@ -135,9 +139,22 @@ fn decode_all(
     }
 }
 
+/// The replicas of this node, as they serve reads.
+pub(crate) struct Replicas {
+    groups: Groups,
+    threads: SharedThreads,
+}
+
+impl Replicas {
+    pub(crate) fn new(groups: Groups) -> Self {
+        let threads = SharedThreads::new();
+        Self { groups, threads }
+    }
+}
+
 /// Serves a read from the local replica.
 pub(crate) async fn serve(
-    groups: &Groups,
+    Replicas { groups, threads }: &Replicas,
     request: proto::HistoryReadRequest,
 ) -> Result<proto::HistoryReadReply, Status> {
     if request.selections.len() > HISTORY_SELECTIONS_MAX {
@@ -152,6 +169,11 @@ pub(crate) async fn serve(
     let erasures = wants_erased.then(|| archive.group.with_state(|it| it.erasures().clone()));
     let later = groups.clock().later();
     let earlier = groups.clock().earlier();
+    let weights = request
+        .selections
+        .iter()
+        .map(|it| it.limit.div_ceil(SMALL_LIMIT_MAX).max(1));
+    let selections = weights.map(|it| it as usize).sum();
     let read = move || {
         let mut reader = Reader {
             rules,
@@ -169,7 +191,7 @@ pub(crate) async fn serve(
             .map(|selection| reader.page(selection))
             .collect()
     };
-    let pages = blocking(read).await.map_err(unavailable)?;
+    let pages = threads.run(selections, read).await.map_err(unavailable)?;
     Ok(proto::HistoryReadReply { pages })
 }
 

@@ -2,7 +2,6 @@
 //!
 //! It has no name in the data directory, so the operating system frees it when it is dropped or the process dies.
 
-use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -11,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use magpie_backup::{Header, Writer};
+use magpie_platform::BulkFile;
 use magpie_storage::{Disk as _, RealDisk};
 use tokio::runtime::Handle;
 
@@ -19,8 +19,6 @@ use crate::backup::Backups;
 
 /// The disk space that a backup leaves free. It is well above the level at which the node refuses messages.
 const FREE_BYTES_MIN: u64 = 512 << 20;
-/// The file is synced after this many bytes, because writing back much more at once would delay the log's syncs.
-const SYNC_BYTES: u64 = 4 << 20;
 /// The size of the chunks that are sent to the client.
 const CHUNK_BYTES: u64 = 256 << 10;
 /// The timeout of a disk operation, so that a stalled disk does not keep other nodes' checkpoints pinned.
@@ -29,7 +27,7 @@ const DISK_WITHIN: Duration = Duration::from_secs(60);
 /// An anonymous file that refuses to fill its disk.
 pub(super) struct Spool {
     /// `None` only while the spool is dropped.
-    file: Option<File>,
+    file: Option<BulkFile>,
     dir: PathBuf,
     bytes: u64,
     /// The node's total, for its metric.
@@ -54,7 +52,7 @@ impl Spool {
         );
         blocking(move || {
             let spool = Self {
-                file: Some(tempfile::tempfile_in(&dir)?),
+                file: Some(BulkFile::new(tempfile::tempfile_in(&dir)?)),
                 dir,
                 bytes: 0,
                 total_bytes,
@@ -72,29 +70,22 @@ impl Spool {
     pub(super) async fn read_at(self: Arc<Self>, offset: u64) -> Result<Vec<u8>, BackupError> {
         blocking(move || {
             let mut chunk = vec![0; (self.bytes - offset).min(CHUNK_BYTES) as usize];
-            self.file()
-                .read_exact_at(&mut chunk, offset)
-                .map(|()| chunk)
+            let bulk = self.file.as_ref().expect("the spool is not being dropped");
+            bulk.file().read_exact_at(&mut chunk, offset)?;
+            Ok(chunk)
         })
         .await
-    }
-
-    const fn file(&self) -> &File {
-        self.file.as_ref().expect("the spool is not being dropped")
     }
 }
 
 impl Write for Spool {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         check_free_space(&self.dir, bytes.len() as u64)?;
-        let written = self.file().write(bytes)?;
-        let before = self.bytes;
+        let bulk = self.file.as_mut().expect("the spool is not being dropped");
+        let written = bulk.write(bytes)?;
         self.bytes += written as u64;
         self.total_bytes
             .fetch_add(written as u64, Ordering::Relaxed);
-        if self.bytes / SYNC_BYTES > before / SYNC_BYTES {
-            self.file().sync_data()?;
-        }
         Ok(written)
     }
 
@@ -117,7 +108,7 @@ impl Drop for Spool {
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, BackupError> {
-    let result = match tokio::time::timeout(DISK_WITHIN, magpie_task::spawn_blocking(work)).await {
+    let result = match tokio::time::timeout(DISK_WITHIN, magpie_task::spawn_bulk(work)).await {
         Ok(joined) => joined.unwrap_or_else(|error| Err(io::Error::other(error))),
         Err(_) => Err(io::ErrorKind::TimedOut.into()),
     };

@@ -1,11 +1,12 @@
 //! Writes a run to a temporary file, with bounded memory.
 
-use std::fs::{File, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::{BufWriter, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use magpie_failpoint::Size;
+use magpie_platform::BulkFile;
 
 use super::{MAGIC, MAGIC_WITH_TOPICS, Summary, TopicHash, remove_file, topics, trailer_crc};
 use crate::block::{put_bytes, put_number};
@@ -15,16 +16,13 @@ use crate::{BlockWriter, Entry, Error, ExpiryOf, Span};
 const BLOCK_BYTES: Size<usize> =
     Size::new(if cfg!(test) { 256 } else { 32 << 10 }, "history file", 256);
 const BUFFER_BYTES: usize = 256 << 10;
-/// A large run is synced in steps, so that its writes do not delay the log's.
-const SYNC_EVERY_BYTES: u64 = 16 << 20;
 
 /// Dropping it before it is [renamed](Self::rename) deletes the file.
 #[derive(Debug)]
 pub(crate) struct RunWriter {
     path: PathBuf,
-    file: BufWriter<File>,
+    file: BufWriter<BulkFile>,
     summary: Summary,
-    synced_bytes: u64,
     block: BlockWriter,
     block_bytes: usize,
     /// The topic and position of the block's first entry, encoded for the index.
@@ -49,15 +47,15 @@ impl RunWriter {
             .create_new(true)
             .mode(0o600)
             .open(&path);
+        let file = BulkFile::new(file.map_err(Error::io(&path))?);
         Ok(Self {
-            file: BufWriter::with_capacity(BUFFER_BYTES, file.map_err(Error::io(&path))?),
+            file: BufWriter::with_capacity(BUFFER_BYTES, file),
             path,
             summary: Summary {
                 span,
                 expires_ms: expiry_of.map(|_| u64::MAX),
                 ..Summary::default()
             },
-            synced_bytes: 0,
             block: BlockWriter::default(),
             block_bytes: BLOCK_BYTES.get(),
             first_key: Vec::new(),
@@ -185,19 +183,14 @@ impl RunWriter {
             put_number(&mut self.index, bound);
         }
         self.block.clear();
-        if self.summary.bytes - self.synced_bytes >= SYNC_EVERY_BYTES {
-            self.sync()
-        } else {
-            Ok(())
-        }
+        Ok(())
     }
 
     fn sync(&mut self) -> Result<(), Error> {
-        self.synced_bytes = self.summary.bytes;
         let synced = self
             .file
             .flush()
-            .and_then(|()| self.file.get_ref().sync_data());
+            .and_then(|()| self.file.get_ref().file().sync_data());
         synced.map_err(Error::io(&self.path))
     }
 

@@ -29,6 +29,8 @@ const CACHED_TOPIC_BYTES_MAX: usize = 256;
 #[derive(Debug)]
 pub(crate) struct Permissions {
     identity: Arc<Identity>,
+    /// The number of ACL rules in `identity`, which each round reports without loading that.
+    pub(crate) own_rules: u32,
     policy: Arc<Policy>,
     memberships: Option<Arc<UserMemberships>>,
     /// The watch of the filters that the connection has subscribed to for its memberships.
@@ -56,6 +58,7 @@ impl Permissions {
         let expires_at = expiry(&identity, clock);
         Self {
             is_open: is_open(&identity, &policy),
+            own_rules: own_rules(&identity),
             identity,
             policy,
             publish_cache: HashMap::default(),
@@ -74,6 +77,7 @@ impl Permissions {
     pub(crate) fn renew(&mut self, identity: Arc<Identity>, clock: &Clock) {
         self.expires_at = expiry(&identity, clock);
         self.keep_terms();
+        self.own_rules = own_rules(&identity);
         self.identity = identity;
         self.adopt(Arc::clone(&self.policy));
     }
@@ -465,6 +469,11 @@ impl Permissions {
 fn is_open(identity: &Identity, policy: &Policy) -> bool {
     let subject = &identity.subject;
     subject.is_superuser || (policy.is_open() && subject.own_rules.is_none())
+}
+
+fn own_rules(identity: &Identity) -> u32 {
+    let rules = identity.subject.own_rules.as_ref();
+    rules.map_or(0, |it| it.rules.len() as u32)
 }
 
 fn expiry(identity: &Identity, clock: &Clock) -> Option<Instant> {

@@ -31,8 +31,11 @@ use crate::publish::Submitting;
 use crate::sessions::suspension::{self, SuspensionChanges};
 use crate::sessions::{Sessions, attach, connection_events};
 
-/// A connection with more subscriptions waits for its turn to close, like one with memberships.
-const UNPACED_SUBSCRIPTIONS_MAX: usize = 8;
+/// The connections that close between two rounds of the scheduler over the other tasks.
+pub(crate) const CLOSES_PER_ROUND: usize = 32;
+/// A connection with memberships, or with more subscriptions than this, counts as several.
+const CHEAP_SUBSCRIPTIONS_MAX: usize = 8;
+const COSTLY_WEIGHT: u32 = 4;
 
 impl Driver {
     /// Closes the connection. All its resources are released when this returns.
@@ -57,9 +60,8 @@ impl Driver {
             if let Some(mut publishing) = self.publishing() {
                 publishing.finish_checks().await;
             }
-            if self.is_costly_to_close() {
-                self.node.sessions.closing_turns.wait().await;
-            }
+            let weight = self.closing_weight();
+            self.node.sessions.closing_turns.wait(weight).await;
         }
         self.finish_receipts().await;
         self.drop_unfinished();
@@ -189,11 +191,12 @@ impl Driver {
         rest
     }
 
-    fn is_costly_to_close(&self) -> bool {
+    fn closing_weight(&self) -> u32 {
         let memberships = self.handle.memberships();
         let session = self.session.session();
-        memberships.is_some_and(|it| it.subscriptions().len() > 0)
-            || session.is_some_and(|it| it.subscriptions().len() > UNPACED_SUBSCRIPTIONS_MAX)
+        let is_costly = memberships.is_some_and(|it| it.subscriptions().len() > 0)
+            || session.is_some_and(|it| it.subscriptions().len() > CHEAP_SUBSCRIPTIONS_MAX);
+        if is_costly { COSTLY_WEIGHT } else { 1 }
     }
 
     /// Closes the inbox, and returns the session's progress if the session is persistent.

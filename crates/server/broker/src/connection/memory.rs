@@ -178,9 +178,8 @@ impl Driver {
         if pressure.limits_sockets {
             backlog += limit_socket(&self.socket);
         }
-        let identity = self.permissions.as_ref().map(|it| it.identity());
-        let rules = identity.and_then(|it| it.subject.own_rules.as_ref());
-        let rule_bytes = rules.map_or(0, |it| it.rules.len() * RULE_BYTES);
+        let rules = self.permissions.as_ref().map_or(0, |it| it.own_rules);
+        let rule_bytes = rules as usize * RULE_BYTES;
         let lasting = footprint.own + footprint.memberships + rule_bytes;
         self.handle.set_footprint(backlog, lasting);
         let inflight = self.session.session().map_or(0, |it| it.inflight_len());

@@ -14,14 +14,13 @@ use crate::auth::access::Access;
 use crate::auth::{password_sharing, revocation};
 use crate::chats::Chats;
 use crate::config::CurrentConfig;
-use crate::connection::{CoarseTimers, Shared, wake_paused};
+use crate::connection::{CLOSES_PER_ROUND, CoarseTimers, Shared, wake_paused};
 use crate::delivery::clients::Clients;
 use crate::delivery::history::Reader;
 use crate::delivery::progress::{self, ProgressTracker};
 use crate::delivery::share_groups::ShareGroups;
 use crate::delivery::subscribers::Subscribers;
 use crate::delivery::{inbox_reads, tail};
-use crate::limits::closing_turns::ClosingTurns;
 use crate::limits::dropped_publishes::DroppedPublishes;
 use crate::limits::over_limit::Resends;
 use crate::limits::spent_limiters::SpentLimiters;
@@ -78,7 +77,7 @@ pub(super) fn build_shared(
             shares: Arc::clone(&shares),
             conflicts: Conflicts::default(),
             startups,
-            closing_turns: ClosingTurns::new(),
+            closing_turns: magpie_task::Turns::new(CLOSES_PER_ROUND),
             discard_counts: Semaphore::new(discards::COUNTS_MAX),
         }),
         replays: Arc::new(PageReader {

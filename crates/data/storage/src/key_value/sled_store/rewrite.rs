@@ -42,6 +42,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Updates the store's usage and rewrites it when that is due, until the store closes.
 pub(super) fn whenever_due(shared: &Shared) {
+    magpie_platform::process::lower_thread_priority();
     let mut schedule = Schedule::default();
     while !shared.is_closing.load(Ordering::Acquire) {
         let before = observe(shared);
