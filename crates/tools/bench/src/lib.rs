@@ -77,7 +77,7 @@ impl BenchArgs {
     /// printed, and the exit code is that of the signal.
     pub fn run(self) -> anyhow::Result<ExitCode> {
         magpie_terminal::build_note::print();
-        // If the limit stays too low, connecting fails with the system's error.
+        // If the limit stays too low, the scenario fails.
         let _ = open_files::raise_limit();
         let interrupt = Interrupt::listen(None)?;
         match self.scenario {

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use magpie_codec::{QoS, TopicName};
+use magpie_platform::open_files;
 use magpie_terminal::Interrupt;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -73,6 +74,12 @@ impl Load {
         if args.user_properties > 0 && !target.version().has_properties() {
             bail!("--user-properties needs MQTT 5: add -V 5");
         }
+        let connections = (self.publishers.len() + self.subscribers.len()) as u64;
+        if let Some(limit) = open_files::limit().filter(|it| *it <= connections) {
+            bail!(
+                "this load needs {connections} connections, but only {limit} files may be open: raise the limit with ulimit -n"
+            );
+        }
         let outcome = self.measure(target, args, target_args, interrupt).await;
         if args.durable {
             let listeners = self.subscribers.iter().enumerate();
@@ -114,6 +121,11 @@ impl Load {
         let deliveries = run.board.deliveries.all()?;
         let acknowledgements = run.board.acknowledgements.all()?;
         let counts = run.finish().await;
+        if !was_interrupted && counts.sent > 0 && run.board.delivered.load(Ordering::Relaxed) == 0 {
+            run.failure.get_or_insert_with(|| anyhow!(
+                "no message was delivered: check that the client may publish to the topics, and that --size is within the server's limit"
+            ));
+        }
         let (publishers, subscribers) = (self.publishers.len(), self.subscribers.len());
         let report = LoadReport::new(
             self.scenario,

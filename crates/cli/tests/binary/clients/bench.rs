@@ -23,6 +23,17 @@ fn a_shared_subscription_receives_each_message_once() {
 }
 
 #[test]
+fn a_load_that_measures_nothing_fails_with_a_reason() {
+    let node = Node::anonymous();
+    node.ctl("acl add allow subscribe bench/#");
+    for flags in ["-q 0", "-q 1 -V 5"] {
+        let load = format!("bench pubsub --pairs 2 --warmup 0s --duration 500ms {flags}");
+        let (code, _, error) = node.run(&load);
+        assert!(code == 1 && error.contains("no message was"), "{error}");
+    }
+}
+
+#[test]
 fn every_subscription_of_a_burst_is_acknowledged() {
     let load = "subscribe -q 1 --clients 3 --subscriptions 50 --window 40";
     let node = Node::anonymous();
