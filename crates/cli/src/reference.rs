@@ -46,7 +46,7 @@ Let the service manager restart a node after 70, but not after 71 or 72 (systemd
 | `ctl acl list`, `ban list`, `user list`, `api-key list` | 1 | The list is empty, but the node has no quorum |
 | `ctl retained clear` | 1 | The message is removed, but a limit has kept the removal from a sink |
 | `health` | 1 | The node is not ready, or with `--live`, not alive |
-| `pub`, `sub`, `rr` | The CONNACK [reason code](mqtt.md#connack) | The connection was refused. Without `-V 5`, this is the MQTT 3 code |
+| `pub`, `sub`, `rr` | The CONNACK [reason code](mqtt.md#connack) | The connection was refused. This is the MQTT 5 code with `-V 5`, which is the default of `rr`, and otherwise the MQTT 3 code |
 | `pub`, `sub`, `rr` | 7 | The connection was lost |
 | `pub`, `sub --remove-retained` | 1 | A message was refused |
 | `sub`, `rr` | 27 | The timeout of `-W` expired |

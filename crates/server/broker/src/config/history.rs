@@ -53,8 +53,9 @@ magpie_config::settings! {
         #[setting(Local)]
         #[bounds(1.., "must be at least 1")]
         pub concurrent_replay_reads: u16 = 16,
-        /// The time within which an expired, deleted or erased message leaves all disks. A shorter
-        /// time makes every node copy its log and its store more often.
+        /// The time within which an expired message leaves all disks. It is also the upper bound
+        /// for `cluster.erase_within`. A shorter time makes every node copy its log and its store
+        /// more often.
         ///
         /// A message is hidden as soon as its Message Expiry Interval has passed, and later leaves
         /// the history, the queues and the logs. Twice in this time, if a message has expired,
