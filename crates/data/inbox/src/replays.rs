@@ -29,6 +29,7 @@ use magpie_session::Delivery;
 use magpie_state::partition::StoredSession;
 use magpie_state::{PartitionId, Position, Replay, ReplayCursor, ReplayTerms};
 pub use qos0::Qos0Cut;
+pub(crate) use read::NoticeKind;
 pub use read::{Kept, ReplayPage, ReplayPart, ReplayRead};
 
 use crate::inbox::Inbox;

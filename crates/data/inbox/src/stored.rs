@@ -18,7 +18,7 @@ use crate::lanes::Lanes;
 use crate::origin::{Origin, position_in};
 use crate::overlap::SentAs;
 use crate::queue::QueueLock;
-use crate::replays::Replays;
+use crate::replays::{NoticeKind, Replays};
 use crate::retained::{PendingRetained, pending_in};
 use crate::weight::Weight;
 
@@ -333,6 +333,8 @@ fn stored(sent: Unacknowledged) -> Option<Inflight> {
     match origin {
         // An assignment returns to its group, and a direct message cannot be read again.
         Origin::Shared(_) | Origin::Nowhere if sent.qos < QoS::ExactlyOnce => None,
+        // A notice is made anew, with another packet id. If the old one were stored, its reuse would mark the notice as received.
+        Origin::Replayed(_, position, _) if NoticeKind::is_at(position) => None,
         // The client may know the packet id, and must release it before it is reused for another message.
         Origin::Nowhere => Some(Inflight {
             stage: Stage::Released,
@@ -341,6 +343,28 @@ fn stored(sent: Unacknowledged) -> Option<Inflight> {
         }),
         Origin::Shared(_) | Origin::Log(..) | Origin::Retained(..) | Origin::Replayed(..) => {
             Some(stored)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unacknowledged_notice_keeps_no_packet_id() {
+        let is_stored = |position| {
+            let sent = Unacknowledged {
+                packet_id: PacketId::MIN,
+                token: Origin::Replayed(PartitionId(0), position, true).into(),
+                qos: QoS::AtLeastOnce,
+                stage: magpie_session::Stage::Published,
+            };
+            stored(sent).is_some()
+        };
+        assert!(is_stored(Position::at(1, 0)));
+        for kind in [NoticeKind::NotKept, NoticeKind::Narrowed, NoticeKind::Live] {
+            assert!(!is_stored(kind.position(0)));
         }
     }
 }

@@ -207,15 +207,20 @@ impl ReplayPart {
 
 /// A step may have one notice of each kind for a replay.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum NoticeKind {
+pub(crate) enum NoticeKind {
     NotKept,
     Narrowed,
     Live,
 }
 
 impl NoticeKind {
+    /// Whether a replayed message at this position is a notice.
+    pub(crate) const fn is_at(position: Position) -> bool {
+        position.index() == 0
+    }
+
     /// The position of a replay's notice lies before the first log entry, so it is no other message's.
-    pub(super) fn position(self, number: u32) -> Position {
+    pub(crate) fn position(self, number: u32) -> Position {
         let (count, number) = (u64::from(u16::MAX), u64::from(number));
         Position(match self {
             Self::NotKept => 1 + number % count,
