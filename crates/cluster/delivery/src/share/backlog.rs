@@ -347,7 +347,7 @@ fn read(
     };
     report.in_flight = (group.open_count() - group.returned_count()) as u64;
     report.members = group.members().len() as u64;
-    report.online = group.members().filter(|it| it.at().is_some()).count() as u64;
+    report.online = state.share_groups().online_count(group.id()) as u64;
     report.has_persistent_member |= group.has_persistent_member();
     // A message has used up its attempts, and has found no space.
     report.are_letters_full = attempts_max > 0 && group.failures().any(|it| it.1 >= attempts_max);

@@ -204,6 +204,16 @@ impl ShareGroups {
         self.derived.assigned_to(&self.groups, stream, after, limit)
     }
 
+    /// The number of share groups.
+    pub fn count(&self) -> usize {
+        self.groups.len()
+    }
+
+    /// The number of a group's members that are connected.
+    pub fn online_count(&self, group: ShareGroupId) -> usize {
+        self.derived.online.get(&group).copied().unwrap_or(0)
+    }
+
     /// The position above which a share group has yet to assign messages to `topic`; `None` if no group needs any.
     pub fn needed_above(&self, topic: &TopicName) -> Option<Position> {
         let mut lowest: Option<Position> = None;

@@ -47,6 +47,8 @@ pub(super) struct Derived {
     pub(super) by_client: HashMap<ClientId, Vec<JoinId>, foldhash::fast::FixedState>,
     /// The members without a connection.
     pub(super) offline: BTreeSet<JoinId>,
+    /// The number of connected members of each group that has any.
+    pub(super) online: BTreeMap<ShareGroupId, usize>,
     /// The groups that have returned messages, or topics that are behind.
     pub(super) with_returned: BTreeSet<ShareGroupId>,
     /// The groups that have counted the failures of a message.
@@ -206,8 +208,8 @@ impl Derived {
     /// Removes a member, which must have no assigned messages.
     pub(super) fn remove_member(&mut self, member: &ShareMember) {
         self.row_bytes -= member_memory(member.session.as_ref());
-        self.by_join.remove(&member.id);
         self.move_join(member.id, member.at, None);
+        self.by_join.remove(&member.id);
         self.offline.remove(&member.id);
         if let Some(session) = &member.session
             && let Some(join_ids) = self.by_client.get_mut(&session.client)
@@ -243,6 +245,11 @@ impl Derived {
         from: Option<ShareMemberId>,
         to: Option<ShareMemberId>,
     ) {
+        if let Some(&group) = self.by_join.get(&member) {
+            let before = self.online.remove(&group).unwrap_or(0);
+            let count = before + usize::from(to.is_some()) - usize::from(from.is_some());
+            self.online.extend((count > 0).then_some((group, count)));
+        }
         if let Some(from) = from
             && let Some(there) = self.by_connection.get_mut(&from)
         {

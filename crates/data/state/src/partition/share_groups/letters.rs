@@ -334,11 +334,6 @@ impl ShareGroups {
             .map(|it| it.range::<str, _>(range).map(|(filter, _)| filter))
     }
 
-    /// The number of share groups.
-    pub fn count(&self) -> usize {
-        self.groups.len()
-    }
-
     /// The shared subscriptions that have dead letters or counts of failures.
     pub fn with_failures(&self) -> impl Iterator<Item = &TopicFilter> {
         let failing = self.derived.with_failures.iter();
