@@ -26,7 +26,7 @@ fn the_commands_of_ctl_are_grouped_by_task() {
 
 #[test]
 fn every_metric_of_a_node_has_a_help_text() {
-    let node = Node::anonymous().started();
+    let node = Node::anonymous();
     let metrics = node.http.metrics();
     assert!(metrics.contains("# TYPE magpie_replica_memory_bytes "));
     for line in metrics.lines().filter_map(|it| it.strip_prefix("# TYPE ")) {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 #[test]
 fn a_payload_is_not_sent_after_its_erasure() {
-    let node = Node::anonymous().started();
+    let node = Node::anonymous();
     let publish = |topic: &str, payload: &str| {
         let message = json!({ "topic": topic, "payload": payload, "qos": 1 });
         node.http.expect("POST /publish", message, 200)
