@@ -74,8 +74,12 @@ def installed(magpie: Path, optimized: Path | None = None, baseline: Path | None
 
 def rabbitmq_if_installed() -> list[Broker]:
     """It takes long to start and has only plain TCP here, so `installed` leaves it out."""
-    server, control = shutil.which("rabbitmq-server"), shutil.which("rabbitmqctl")
-    return [Broker("RabbitMQ", Path(server), version_of(control, "--version"), 3, partial(rabbitmq, server))] if server and control else []
+    if not (server := shutil.which("rabbitmq-server")):
+        return []
+    # `rabbitmqctl --version` would leave a port mapper behind, which listens on all addresses.
+    plugins = Path(server).resolve().parents[1].glob("plugins/rabbit_common-*")
+    version = next((it.name.partition("-")[2] for it in plugins), "")
+    return [Broker("RabbitMQ", Path(server), version, 3, partial(rabbitmq, server))]
 
 
 def version_of(program: Path | str, flag: str) -> str:
