@@ -333,7 +333,7 @@ fn stored(sent: Unacknowledged) -> Option<Inflight> {
     match origin {
         // An assignment returns to its group, and a direct message cannot be read again.
         Origin::Shared(_) | Origin::Nowhere if sent.qos < QoS::ExactlyOnce => None,
-        // A notice is made anew, with another packet id. If the old one were stored, its reuse would mark the notice as received.
+        // A notice is made again, with another packet id. If the old one were stored, its reuse would mark the notice as received.
         Origin::Replayed(_, position, _) if NoticeKind::is_at(position) => None,
         // The client may know the packet id, and must release it before it is reused for another message.
         Origin::Nowhere => Some(Inflight {
